@@ -187,6 +187,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         try:
             self._cluster._client.submitter.check_accepts_calls()
             began_s = runtime.thread_time()
+            for task in func.items:
+                self._cluster._client.submitter.check_sets(*task)
             tasks.items = self._add_items(func.items, large)
             if tasks.items is None:
                 self._add_calls(func.items, large, tasks.calls)

@@ -23,9 +23,9 @@ import msgspec
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
-from mpreg_lab.support.deprecation import moved
+from mpreg_lab.support.deprecation import moved, warn_caller
 from mpreg_lab.types import ATOMS, FunctionName, StepName
-from mpreg_lab.values.copies.reducers import is_generator_class
+from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import (
@@ -56,6 +56,7 @@ from .joined_items import joined_items
 from .outcome import Outcome
 from .passing import is_only_passed
 from .reused_items import warning_of_reuse
+from .set_orders import SetOrders
 from .statements import free_name, items_of
 from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, PLACED_STEP, WITH_ITEMS, ZIP, Line, Source, show_source
 from .syntax import format_error as format_error
@@ -163,6 +164,7 @@ class Draft:
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
         evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare)
         evaluation.run_first(scope, around, is_dry=is_dry)
+        evaluation.order_sets()
         evaluation.add_all(self._order)
         return evaluation.script()
 
@@ -439,6 +441,7 @@ class _Evaluation:
         self._source, self._evaluate, self._defaults = source, evaluate, defaults
         self._known: dict[StepName, object] = {name: Ref(name) for name in lines}
         self._groups: dict[StepName, Group] = {}
+        self._sets: SetOrders | None = None
         self._calls = 0
         self._names: set[str] = set(lines)
         self._made = {name: _LineSteps(line) for name, line in lines.items()}
@@ -497,8 +500,17 @@ class _Evaluation:
             if body := body_of(self._values[name]):
                 body.__doc__ = self._described
 
+    def order_sets(self) -> None:
+        """Choose what the lines receive for sets, and warn of the orders that they can get wrong."""
+        variables: Any = self._evaluate(_ALL_VARIABLES, self._values)
+        self._sets = SetOrders(self._cell.groups, self._cell.lines.values(), variables)
+        for text in self._sets.warnings:
+            self._outcome.doubts.append(text)
+            warn_caller(text, CopyWarning)
+
     def _local(self, line: Line) -> dict[str, object]:
-        return self._values | {name: self._known[step] for name, step in line.uses.items()}
+        members = {} if self._sets is None else self._sets.members_for(line)
+        return self._values | members | {name: self._known[step] for name, step in line.uses.items()}
 
     def _variables(self, line: Line) -> dict[str, Any]:
         found: Any = self._evaluate(_ALL_VARIABLES, self._local(line))

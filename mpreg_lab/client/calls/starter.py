@@ -10,6 +10,7 @@ from typing import Any, Self, TypeVar
 from msgspec.structs import replace
 
 from mpreg_lab.client.aio import RunOwner, check_timeout
+from mpreg_lab.client.arguments import are_plain
 from mpreg_lab.client.blocking import in_a_thread
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.rows import RowRun
@@ -21,7 +22,7 @@ from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.cache_options import with_cache
-from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow
+from mpreg_lab.workflow.model import SENT_FUNCTION, GrowingWorkflow, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
@@ -63,6 +64,8 @@ class Starter(Submitter):
         workflow = self.cached(workflow)
         if self.fit_workflow is not None and isinstance(workflow, Workflow) and not self.loop.here:
             workflow = self.fit_workflow(workflow, None)
+        if isinstance(workflow, Workflow) and workflow.watch is None and workflow.cell is None:
+            self._check_sets_of(workflow)  # A text has had its own check.
         if not isinstance(workflow, Workflow) or workflow.watch is None:
             return self._start(self._placed(workflow), timeout, started, context, doing, options)
         with doubts_of_submission() as doubts:
@@ -96,6 +99,19 @@ class Starter(Submitter):
     def cached(self, workflow: Workflow) -> Workflow:
         """Return a workflow whose steps use the cache, if the cluster caches all steps."""
         return with_cache(workflow) if self.caches and isinstance(workflow, Workflow) else workflow
+
+    def _check_sets_of(self, workflow: Workflow) -> None:
+        calls: dict[object, tuple[Any, dict[int | str, list[Any]]]] = {}
+        for step in workflow.steps:
+            is_sent = step.function == SENT_FUNCTION and bool(step.args)
+            function, args = (step.args[0], step.args[1:]) if is_sent else (step.function, step.args)
+            _, arguments = calls.setdefault(id(function) if is_sent else function, (function, {}))
+            if step.kwargs or not are_plain(args):
+                for slot, value in (*enumerate(args), *step.kwargs.items()):
+                    arguments.setdefault(slot, []).append(value)
+        for function, arguments in calls.values():
+            called = self.latest(FunctionName(function)) if isinstance(function, str) else function
+            self._sets.check(called, {} if self.aio._share_values else arguments, self.pickles_arguments)
 
     def _placed(self, workflow: Workflow) -> Workflow:
         is_needed = self.placements.places and isinstance(workflow, Workflow)

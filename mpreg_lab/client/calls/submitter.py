@@ -61,6 +61,7 @@ from .call_runs import FuturesRun
 from .futures import CallFuture, futures_in
 from .inputs import blocks_of_originals
 from .item_packer import ItemPacker
+from .set_orders import SetOrders
 
 T = TypeVar("T")
 
@@ -115,6 +116,7 @@ class Submitter:
         self._calls_run: Callable[[], FuturesRun | None] = lambda: None
         self._choosing = runtime.Lock()
         self._lock_owners = LockOwners()
+        self._sets = SetOrders()
         self.is_shut_down = False
         self.needs_rows: Callable[[set[type]], bool] | None = None
         """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
@@ -196,6 +198,7 @@ class Submitter:
         if type(function) is MethodType:  # A later call can have its object as an argument.
             self._claim_locks(function.__self__)
         # First, because the function and the arguments that are sent can be copies.
+        self.check_sets(function, args, kwargs)
         callees = self.placements.called_by(function, (*args, *kwargs.values())) if self.placements.places else None
         function = self.offered(function, waits=waits)
         if waits and (functions := self.aio._functions) is not None:
@@ -225,6 +228,14 @@ class Submitter:
         except Exception as error:  # noqa: BLE001  # the future raises it
             self._fail(future, name, error)
         return future
+
+    def check_sets(self, function: str | Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+        """Warn if a call uses the order of a set of which it has a copy."""
+        if isinstance(function, str):
+            function = RunOwner(self.aio).function(FunctionName(function))  # type: ignore[assignment]  # Or None.
+        is_copied = not self.aio._share_values and (kwargs or not are_plain(args))
+        arguments = {slot: (value,) for slot, value in (*enumerate(args), *kwargs.items())} if is_copied else {}
+        self._sets.check(function, arguments, self.pickles_arguments)
 
     def with_cache(self, options: Mapping[str, Any]) -> Mapping[str, Any]:
         """Return the options of a call, with `cache` if the cluster caches all steps."""

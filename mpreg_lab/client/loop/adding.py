@@ -18,10 +18,12 @@ from typing import Any
 
 from msgspec.structs import replace
 
+from mpreg_lab.cells.reading.set_search import MOST_PARTS
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import checking_arguments
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import unpacked
+from mpreg_lab.client.calls.set_orders import SetOrders
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
 from mpreg_lab.client.runs.changed_files import may_change_files
 from mpreg_lab.client.runs.items import Items
@@ -30,6 +32,7 @@ from mpreg_lab.engine.calling.copied_locks import ItemLocks
 from mpreg_lab.protocol.messages import OfLoop
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
+from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.differences import noting_generators
 from mpreg_lab.values.items import FlatArguments
 from mpreg_lab.workflow.model import Group, Step, Workflow
@@ -84,7 +87,7 @@ class ItemAdder:
     Attributes:
         notes: The warnings that the loop has shown, so that each appears once.
         locks: Must see the items before they are added.
-        finds_callees: Whether it looks for the placed functions that the calls reach. If not, call `place`.
+        finds_callees: Whether it looks for the placed functions and the sets that the calls reach. See `place`.
     """
 
     def __init__(
@@ -103,6 +106,7 @@ class ItemAdder:
         self.notes: set[str] = set()
         self.locks = ItemLocks(star=call.settings.star)
         self.finds_callees = True
+        self._sets = SetOrders()
         self._callees: set[str] = set()
         self._placed_options: dict[str, Any] = {}
 
@@ -144,10 +148,26 @@ class ItemAdder:
         return Step(name, SENT_FUNCTION, (function,), **options)
 
     def _add_calls(self, calls: FlatArguments | TableBlocks) -> None:
+        if calls and self.finds_callees:
+            self._check_sets(calls)
         if calls and not self._add_items(calls):
             arguments = calls.arguments() if isinstance(calls, TableBlocks) else calls
             for first in range(0, len(arguments), MAX_STEPS):
                 self._add_steps(arguments[first : first + MAX_STEPS])
+
+    def _check_sets(self, calls: FlatArguments | TableBlocks) -> None:
+        arguments: dict[int, list[Any]]
+        if self.call.settings.share_values:
+            arguments = {}
+        elif isinstance(calls, FlatArguments):
+            arguments = {position: calls.values[position :: calls.width] for position in range(calls.width)}
+        elif getattr(calls.source, "ndim", 0) == 1:
+            arguments = {0: cells_of(calls.source) or []}
+        elif cells_of(calls.source):  # Each of these dicts stands for a part of a row.
+            arguments = {0: [{name: cell} for name, column in calls.source.items() for cell in _first_cells(column)]}
+        else:
+            arguments = {0: [getattr(calls.source, "obj", None)]}  # The table has the columns of its groups.
+        self._sets.check(self.call.called(self._owner), arguments, self._client.pickles_arguments)
 
     def _add_items(self, calls: FlatArguments | TableBlocks) -> bool:
         """Add calls as a range. Return False if they need steps of their own."""
@@ -234,6 +254,10 @@ class ItemAdder:
         positional = [calls.values[position :: calls.width] for position in range(calls.width)]
         names = ItemNames(group, range(len(calls)))
         return Group(group, tuple(names), parameters_of_calls(self.call.called(self._owner), positional, {}))
+
+
+def _first_cells(column: Any) -> list[Any]:
+    return (cells_of(column) or [])[:MOST_PARTS]
 
 
 def _batch_size(call: CommonCall) -> int:

@@ -19,6 +19,8 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
+from mpreg_lab.cells.reading.set_flow import SetFlow, may_make_sets
+from mpreg_lab.cells.reading.set_search import makes_sets, sets_in
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
 from mpreg_lab.engine.settings.library_values import libraries_of
@@ -55,7 +57,6 @@ from .library_settings import LibrarySettings
 from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
-from .sets import SetFlow
 from .unsent_state import active_patch, called_setter, changed_cache
 
 
@@ -254,12 +255,28 @@ class Prepared:
         """Return the variable of the work with a set whose order it would get wrong."""
         self._sets: SetFlow | None = None
         self._code_of_items = Parts(only_code)
-        if not self._check.has_sets:
+        if not self._check.has_sets and not self._makes_sets():
             return {}
-        reason = self.ordered_set_in([(part.name, part.value) for part in self._check.parts.found], ())
+        values = [(part.name, part.value) for part in self._check.parts.found] if self._check.has_sets else []
+        reason = self.ordered_set_in(values, ())
         if reason is not None and reason.variable not in self.outer:
             raise StaysError(reason)
         return {} if reason is None else {reason.variable: reason.text}
+
+    def _work_nodes(self) -> list[ast.AST]:
+        lines = lines_in(self.division.lines)
+        return [node for line in lines for node in ([line.node] if line.part is LoopPart.WORK else line.hoisted)]
+
+    def _makes_sets(self) -> bool:
+        codes = (function.__code__ for function in self._check.own_functions)
+        return may_make_sets(self._work_nodes()) or any(map(makes_sets, codes))
+
+    def _returned_sets(self, flow: SetFlow) -> set[str | ast.AST]:
+        """Return the sets that the work passes to the lines in the notebook."""
+        lines = list(lines_in(self.division.lines))
+        nodes = [*(node for line in lines for node in line.hoisted)]
+        nodes += [ast.Name(name) for line in lines for name in line.sends]
+        return {origin for node in nodes for origin, _ in flow.sets_of(node)}
 
     def ordered_set_in(self, values: list[tuple[str, Any]], code: Iterable[Any]) -> Reason | None:
         """Return why the work would get the order of a set in some values wrong. `code` has their classes."""
@@ -268,11 +285,21 @@ class Prepared:
         known = len(self._code_of_items.references)
         references = self._code_of_items.follow(*code).references[known:]
         if self._sets is None:
-            lines = list(lines_in(self.division.lines))
-            nodes = [node for line in lines for node in ([line.node] if line.part is LoopPart.WORK else line.hoisted)]
-            self._sets = SetFlow(nodes, self.context.scope.variables)
+            self._sets = SetFlow(self._work_nodes(), self.context.scope.variables, inherits=True)
             references += self._check.parts.references
-        name = self._sets.ordered_use(values, list(filter(is_own_function, references)))
+        functions = list(filter(is_own_function, references))
+        self._sets.add_functions(functions)
+        for name, value in (*values, *((function.__name__, function) for function in functions)):
+            self._sets.add_variable(name, sets_in([value]))
+        uses = self._sets.uses()
+        # The order of a set that the work makes only matters if the notebook receives a copy of it.
+        returned = self._returned_sets(self._sets) if uses else set()
+        uses = [
+            use
+            for use in uses
+            if any(isinstance(each, str) or (use.has_positions and each in returned) for each in use.origins)
+        ]
+        name = ast.unparse(uses[0].node) if uses else ""
         text = f"uses the order of the set {name!r}, which differs in other processes"
         return Reason(0, text, variable=name) if name else None
 

@@ -1,0 +1,411 @@
+"""Follows sets through code, and finds where their order is used. The copy of a set has another order.
+
+    totals = [revenue(shop) for shop in shops]
+    by_shop = dict(zip(shops, totals))  # Wrong if one of the two lines has a copy of `shops`.
+
+A set is followed by the names that can hold it: variables, attributes, parameters and the results of functions. Each
+name has depths. 0 is such a set, 1 a container of them, and so on. Attributes of equal names count as one.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Iterator, Mapping
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from .objects import definition_of
+from .scopes import Definition
+from .set_search import DEEPEST, FoundSet
+
+_NEW_SETS = ("set", "frozenset")
+_MAKE_SETS = (*_NEW_SETS, "union", "intersection", "difference", "symmetric_difference")
+_IGNORE_ORDER = (
+    *_MAKE_SETS,
+    *("len", "sorted", "min", "max", "any", "all", "bool", "isinstance", "type", "isin", "append", "get", "setdefault"),
+    *("issubset", "issuperset", "isdisjoint", "update", "add", "copy", "deepcopy", "intersection_update"),
+    "difference_update",
+)
+_NO_POSITIONS = (
+    *("sum", "fsum", "mean", "median", "prod", "min", "max", "dict", "fromkeys", "Counter", "defaultdict", "id"),
+    *("print", "pprint", "display", "repr", "str", "format", "debug", "info", "warning", "error", "hasattr"),
+    *("sorted", "remove", "discard", "insert", "subgraph", "drop", "difference"),
+)
+"""These see the order of a set, but their results have no position for each member."""
+_KEEP_POSITIONS = ("append", "appendleft", "extend", "insert", "write", "writerow")
+_APPLIES = ("apply", "map", "agg", "aggregate", "transform")
+_SET_OPERATORS = (ast.BitOr, ast.BitAnd, ast.BitXor, ast.Sub)
+_PART, _RESULT = "part", "result"
+"""The scopes of attributes, keys and keywords, and of the names of functions. None is that of global variables."""
+
+Origin = str | ast.AST
+"""The name of a value with the set, or the expression that makes the set."""
+Sets = frozenset[tuple[Origin, int]]
+"""The sets that a value can have, each with its depth."""
+_NONE: Sets = frozenset()
+
+
+class OrderedUse(NamedTuple):
+    """An expression whose order some code uses.
+
+    Attributes:
+        origins: The sets that it can be.
+        has_positions: Whether the code makes a sequence, which other code can pair with the members of the set.
+        function: The name of the function that has it. Empty: it is in the statements.
+    """
+
+    node: ast.expr
+    origins: frozenset[Origin]
+    has_positions: bool
+    function: str
+
+
+class SetFlow:
+    """Follows sets through some statements and functions.
+
+    Args:
+        work: The statements and expressions.
+        namespace: The variables that they read.
+        inherits: Whether a set that is computed from others counts as these too. Its order depends on theirs.
+        replaced: The names in the work that stand for lists.
+    """
+
+    def __init__(
+        self,
+        work: Iterable[ast.AST],
+        namespace: Mapping[str, Any],
+        *,
+        inherits: bool = False,
+        replaced: Collection[ast.AST] = (),
+    ) -> None:
+        self._nodes = [node for part in work for node in ast.walk(part)]
+        self._namespace = namespace
+        self._inherits = inherits
+        self._replaced = replaced
+        self._sets: dict[tuple[object, str], Sets] = defaultdict(frozenset)
+        self._functions: set[FunctionType] = set()
+        self._definitions: dict[str, list[Definition]] = defaultdict(list)
+        self._owners: dict[ast.AST, Definition] = {}
+        """The function that has each node."""
+        self._locals: dict[Definition, set[str]] = {}
+        self._uses: list[OrderedUse] = []
+        self._is_outdated = True
+
+    def add_variable(self, name: str, found: Iterable[FoundSet]) -> None:
+        """Note the sets in a global variable, or in an attribute such as `config.WORDS`."""
+        owner, _, last = name.rpartition(".")
+        for part, depth in found:
+            self._note(_PART if part or owner else None, part or last, [(name, depth)])
+            if owner and not part:
+                self._note(None, last, [(name, depth)])
+
+    def add_argument(self, function: FunctionType, name: str, found: Iterable[FoundSet]) -> None:
+        """Note the sets that a parameter of a function receives."""
+        for part, depth in found:
+            self._note(_PART if part else _definition(function), part or name, [(name, depth)])
+
+    def add_functions(self, functions: Iterable[FunctionType]) -> None:
+        """Follow the sets into functions of the user."""
+        for function in functions:
+            if function not in self._functions:
+                self._add_function(function)
+
+    def uses(self) -> list[OrderedUse]:
+        """Return the uses of the order of any set, first those of the work."""
+        if self._is_outdated:
+            while self._is_outdated:
+                self._is_outdated = False
+                self._propagate()
+            self._uses = []
+            for node, has_positions in ordered_expressions(self._nodes, self._definitions):
+                if origins := frozenset(origin for origin, depth in self.sets_of(node) if depth == 0):
+                    function = getattr(self._owners[node], "name", "<lambda>") if node in self._owners else ""
+                    self._uses.append(OrderedUse(node, origins, has_positions, function))
+        return self._uses
+
+    def returned_by(self, function: FunctionType) -> set[Origin]:
+        """Return the sets in the results of a function. Call `uses` first."""
+        definition = _definition(function)
+        return {origin for origin, _ in self._sets[definition, _RESULT]} if definition else set()
+
+    def _note(self, scope: object, name: str, sets: Iterable[tuple[Origin, int]]) -> None:
+        if new := {each for each in sets if 0 <= each[1] <= DEEPEST} - self._sets[scope, name]:
+            self._sets[scope, name] |= new
+            self._is_outdated = True
+
+    def _add_function(self, function: FunctionType) -> None:
+        self._functions.add(function)
+        definition = _definition(function)
+        if definition is None:
+            return
+        self._is_outdated = True
+        if definition not in self._locals:
+            nodes = list(ast.walk(definition))
+            self._nodes += nodes
+            self._owners |= dict.fromkeys(nodes, definition)
+            self._locals[definition] = _local_names(nodes)
+        owner, _, name = function.__qualname__.rpartition(".")
+        aliases = [alias for alias, value in list(self._namespace.items()) if value is function]
+        for each in {owner.rpartition(".")[2] if name == "__init__" else name, *aliases}:
+            self._definitions[each].append(definition)
+
+    def _scope(self, node: ast.AST, name: str) -> Definition | None:
+        owner = self._owners.get(node)
+        return owner if owner is not None and name in self._locals[owner] else None
+
+    def _propagate(self) -> None:
+        for node in self._nodes:
+            match node:
+                case ast.Assign(targets, value):
+                    for target in targets:
+                        self._assign(target, value)
+                case ast.AnnAssign() | ast.NamedExpr() | ast.AugAssign():
+                    self._bind(node.target, self.sets_of(node.value))
+                case ast.For() | ast.comprehension():
+                    self._bind(node.target, _shifted(self.sets_of(node.iter), -1))
+                case ast.Call():
+                    self._pass_arguments(node)
+                case ast.Return(value) if node in self._owners:
+                    self._note(self._owners[node], _RESULT, self.sets_of(value))
+                case ast.Yield(value) if node in self._owners:
+                    self._note(self._owners[node], _RESULT, _shifted(self.sets_of(value), 1))
+                case ast.Lambda(body=value):
+                    self._note(node, _RESULT, self.sets_of(value))
+
+    def _pass_arguments(self, call: ast.Call) -> None:
+        name = name_of(call.func)
+        for keyword in call.keywords:
+            self._note(_PART, f"{keyword.arg}=", self.sets_of(keyword.value))
+            if name not in self._definitions:  # It can be a field of a dataclass, or a key.
+                self._note(_PART, keyword.arg or "**", self.sets_of(keyword.value))
+        for definition in self._definitions.get(name, ()):
+            for parameter, argument in zip(_parameters(definition), call.args, strict=False):
+                self._note(definition, parameter, self.sets_of(argument))
+        if isinstance(call.func, ast.Attribute) and name in ("append", "add", "setdefault") and call.args:
+            self._bind(call.func.value, _shifted(self.sets_of(call.args[-1]), 1))
+        if name in _APPLIES and call.args:
+            function, *others = call.args
+            items = _shifted(self._union([getattr(call.func, "value", None), *others]), -1)
+            for definition in self._applied(function):
+                for parameter in _parameters(definition)[:1]:
+                    scope = definition if definition in self._locals else self._owners.get(definition)
+                    self._note(scope, parameter, items)
+
+    def _applied(self, function: ast.expr) -> list[Definition]:
+        return [function] if isinstance(function, ast.Lambda) else self._definitions.get(name_of(function), [])
+
+    def _assign(self, target: ast.expr, value: ast.expr) -> None:
+        if isinstance(target, ast.Tuple) and isinstance(value, ast.Tuple) and len(target.elts) == len(value.elts):
+            for part, item in zip(target.elts, value.elts, strict=True):
+                self._assign(part, item)
+        else:
+            self._bind(target, self.sets_of(value))
+
+    def _bind(self, target: ast.AST, sets: Sets) -> None:
+        match target:
+            case ast.Name(name):
+                self._note(self._scope(target, name), name, sets)
+            case ast.Attribute(attr=name) | ast.Subscript(slice=ast.Constant(str(name))):
+                self._note(_PART, name, sets)
+            case ast.Subscript(owner):
+                self._bind(owner, _shifted(sets, 1))
+            case ast.Tuple(parts) | ast.List(parts):
+                for part in parts:
+                    self._bind(part, _shifted(sets, -1))
+
+    def sets_of(self, node: ast.AST | None) -> Sets:
+        """Return the sets that an expression can have. It is complete after a call of `uses`."""
+        match node:
+            case ast.Attribute(owner, "loc" | "iloc" | "at" | "iat" | "values"):
+                return self.sets_of(owner)
+            case ast.Name(name) if node not in self._replaced:
+                return self._of_name(node, name)
+            case ast.Attribute(attr=name):  # The name of a property stands for its result.
+                return self._sets[_PART, name] | self._results(self._definitions.get(name, ()))
+            case ast.Subscript(slice=ast.Constant(str(name))):
+                return self._sets[_PART, name]
+            case ast.Subscript(owner, index):
+                return _shifted(self.sets_of(owner), 0 if isinstance(index, ast.Slice) else -1)
+            case ast.BinOp(left, operator, right):
+                given = self._union([left, right])
+                is_set = isinstance(operator, _SET_OPERATORS) and any(depth == 0 for _, depth in given)
+                return self._new(node, given) if is_set or _combines_keys(node) else given
+            case ast.IfExp(_, left, right):
+                return self._union([left, right])
+            case ast.BoolOp(_, parts):
+                return self._union(parts)
+            case ast.Dict(keys, parts):
+                for key, part in zip(keys, parts, strict=True):
+                    if isinstance(key, ast.Constant) and isinstance(key.value, str):
+                        self._note(_PART, key.value, self.sets_of(part))
+                return _shifted(self._union(parts), 1)
+            case ast.Tuple(parts) | ast.List(parts):
+                return _shifted(self._union(parts), 1)
+            case ast.ListComp(item) | ast.GeneratorExp(item) | ast.DictComp(_, item):
+                return _shifted(self.sets_of(item), 1)
+            case ast.SetComp(_, levels):
+                return self._new(node, self._union(level.iter for level in levels))
+            case ast.Set():
+                return self._new(node, _NONE)
+            case ast.Call():
+                return self._of_call(node)
+        return _NONE
+
+    def _of_name(self, node: ast.AST, name: str) -> Sets:
+        scope = self._scope(node, name)
+        found = self._sets[scope, name]
+        if "." in name:  # In a parallel loop, "self.words" can be a variable.
+            return found | self._sets[_PART, name.rpartition(".")[2]]
+        if scope is not None and any(each.arg == name for each in ast.walk(scope.args) if isinstance(each, ast.arg)):
+            return found | self._sets[_PART, f"{name}="]  # It can be a keyword, or have a default.
+        return found
+
+    def _of_call(self, call: ast.Call) -> Sets:
+        name = name_of(call.func)
+        given = self._union([getattr(call.func, "value", None), *call.args])
+        if name in self._definitions:
+            made = self._results(self._definitions[name])
+            is_class = any(getattr(each, "name", "") == "__init__" for each in self._definitions[name])
+            return made | _shifted(given, 1) if is_class else made
+        if name in _MAKE_SETS:
+            is_new = isinstance(call.func, ast.Name) or any(depth == 0 for _, depth in given)
+            return self._new(call, given) if is_new else given  # An index of pandas has `union` too.
+        if name in (*_APPLIES, "defaultdict") and call.args:
+            if name_of(call.args[0]) in _NEW_SETS:
+                return frozenset([(call, 1)])
+            if applied := self._applied(call.args[0]):
+                return _shifted(self._results(applied), 1)
+        if name in ("copy", "deepcopy"):
+            return given
+        if name in ("get", "pop", "setdefault", "next", "min", "max", "choice"):
+            return _shifted(given, -1)
+        inner = frozenset(each for each in given if each[1] > 0)
+        return _shifted(inner, 1) if name in ("items", "zip", "enumerate") else inner
+
+    def _new(self, node: ast.AST, given: Sets) -> Sets:
+        """Return the sets of an expression that makes one from some values."""
+        return frozenset([(node, 0), *(each for each in given if self._inherits or each[1] > 0)])
+
+    def _union(self, nodes: Iterable[ast.AST | None]) -> Sets:
+        return _NONE.union(*map(self.sets_of, nodes))
+
+    def _results(self, definitions: Iterable[Definition]) -> Sets:
+        return _NONE.union(*(self._sets[definition, _RESULT] for definition in definitions))
+
+
+def ordered_expressions(nodes: Iterable[ast.AST], followed: Collection[str] = ()) -> Iterator[tuple[ast.expr, bool]]:
+    """Yield the expressions whose order matters if they are sets, each with `OrderedUse.has_positions`.
+
+    Args:
+        nodes: The outer ones come first.
+        followed: The functions whose own code shows what they do with their arguments.
+    """
+    harmless: set[ast.AST] = set()
+    keyed: set[ast.AST] = set()
+    for node in nodes:
+        match node:
+            case ast.SetComp(_, levels):
+                harmless.update(levels)
+            case ast.DictComp(generators=levels):
+                keyed.update(levels)
+            case ast.comprehension() if node not in harmless:
+                yield node.iter, node not in keyed
+            case ast.For():
+                yield node.iter, _fills_sequence(node)
+            case ast.FormattedValue(value) | ast.Call(ast.Attribute(value, "pop")):
+                yield value, False
+            case ast.Starred(value) | ast.YieldFrom(value) | ast.Assign([ast.Tuple() | ast.List()], value):
+                yield value, True
+            case ast.Call(function, arguments) if name_of(function) not in followed:
+                levels = [level for each in arguments for level in getattr(each, "generators", ())]
+                if _ignores_order(node):
+                    harmless.update(levels)
+                    continue
+                has_positions = name_of(function) not in _NO_POSITIONS
+                keyed.update(() if has_positions else levels)
+                yield from ((argument, has_positions) for argument in arguments)
+
+
+def _fills_sequence(loop: ast.For) -> bool:
+    """Whether a loop may put its results in a row. Otherwise, it counts, or stores each under its member."""
+    members = {node.id for node in ast.walk(loop.target) if isinstance(node, ast.Name)}
+    for node in (inner for statement in loop.body for inner in ast.walk(statement)):
+        match node:
+            case ast.Yield() | ast.AugAssign(value=ast.List() | ast.Tuple() | ast.JoinedStr()):
+                return True
+            case ast.Assign(value=ast.BinOp(right=ast.List() | ast.Tuple())):
+                return True
+            case ast.Call(ast.Attribute(owner, name)) if name in _KEEP_POSITIONS and not _names_any(owner, members):
+                return True
+            case ast.Subscript(ctx=ast.Store()) if not _names_any(node, members):
+                return True
+    return False
+
+
+def _names_any(node: ast.AST, names: Collection[str]) -> bool:
+    return any(isinstance(part, ast.Name) and part.id in names for part in ast.walk(node))
+
+
+def _ignores_order(call: ast.Call) -> bool:
+    match call:
+        case ast.Call(ast.Name("sum"), [ast.GeneratorExp(ast.Compare() | ast.Constant(int()))]):
+            return True  # It counts. A sum of floats does depend on the order.
+    # With a key, the order decides between ties.
+    return name_of(call.func) in _IGNORE_ORDER and all(keyword.arg != "key" for keyword in call.keywords)
+
+
+def _combines_keys(node: ast.BinOp) -> bool:
+    """Whether it is a set such as `first.keys() & second.keys()`."""
+    calls = [each.func for each in (node.left, node.right) if isinstance(each, ast.Call)]
+    return isinstance(node.op, _SET_OPERATORS) and "keys" in map(name_of, calls)
+
+
+def may_make_sets(trees: Iterable[ast.AST]) -> bool:
+    """Whether some code has an expression whose value is visibly a new set."""
+    for node in (node for tree in trees for node in ast.walk(tree)):
+        if isinstance(node, ast.Set | ast.SetComp) or (isinstance(node, ast.Name) and node.id in _NEW_SETS):
+            return True
+        if isinstance(node, ast.BinOp) and _combines_keys(node):
+            return True
+    return False
+
+
+def name_of(function: ast.expr) -> str:
+    """Return the last part of the name of a function. Empty: it has no name."""
+    return str(getattr(function, "attr", None) or getattr(function, "id", "")).rpartition(".")[2]
+
+
+def _definition(function: FunctionType) -> Definition | None:
+    return definition_of(function.__code__, function.__code__.co_filename)
+
+
+def _parameters(definition: Definition) -> list[str]:
+    names = [each.arg for each in (*definition.args.posonlyargs, *definition.args.args)]
+    return [name for name in names if name not in ("self", "cls")]
+
+
+def _local_names(nodes: Iterable[ast.AST]) -> set[str]:
+    names: set[str] = set()
+    of_module: set[str] = set()
+    for node in nodes:
+        match node:
+            case ast.arg(name) | ast.Name(name, ast.Store()):
+                names.add(name)
+            case ast.Global(declared):
+                of_module.update(declared)
+    return names - of_module
+
+
+def _shifted(sets: Sets, by: int) -> Sets:
+    return frozenset((origin, depth + by) for origin, depth in sets if depth + by >= 0)
+
+
+def warning_of(use: OrderedUse, subject: str = "") -> str:
+    """Return the warning for a use on a node. `subject` is its place, unless a function has it."""
+    text = ast.unparse(use.node)
+    subject = f"{use.function}()" if use.function else subject
+    return (
+        f"{subject} uses the order of the set {text!r}. Each copy of a set has its own order, so results can be "
+        f"paired with the wrong members. Use sorted({text}) wherever the order matters"
+    )

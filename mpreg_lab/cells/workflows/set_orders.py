@@ -1,0 +1,224 @@
+"""Keeps the results of a cell with their members of a set.
+
+A step that only iterates over a set of the notebook receives its members as a list, so that all lines and later cells
+have one order. If a step uses the order of a set in another way, or of a set that a step has made, the cell warns.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections import Counter
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from types import BuiltinFunctionType, FunctionType
+from typing import Any
+
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.objects import definition_of
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.set_flow import Origin, SetFlow, may_make_sets, name_of, ordered_expressions, warning_of
+from mpreg_lab.cells.reading.set_search import MOST_PARTS, Reach, loses_order, sets_in
+from mpreg_lab.values.inspection.libraries import is_of_library
+
+from .flow import Statement
+from .syntax import Line
+
+_ONLY_ITERATE = (
+    *("zip", "enumerate", "list", "tuple", "iter", "map", "filter", "sum", "sorted", "min", "max", "any", "all"),
+    *("len", "set", "frozenset", "join", "extend", "fromkeys", "fromiter", "writerow", "tqdm"),
+    *("product", "combinations", "permutations", "chain", "islice", "zip_longest"),
+)
+"""The functions and methods of libraries that treat a set like a list or a dict with the same order."""
+
+
+class SetOrders:
+    """Decides what the steps of a cell receive for sets.
+
+    Args:
+        groups: The statements for each value of `Line.group`.
+        variables: Those of the notebook, and the constants and definitions of the cell.
+
+    Attributes:
+        warnings: One for each set whose order a step can get wrong.
+    """
+
+    def __init__(
+        self, groups: Sequence[Sequence[Statement]], lines: Iterable[Line], variables: Mapping[str, Any]
+    ) -> None:
+        self._variables = variables
+        self._statements = [statement for group in groups for statement in group]
+        self._members: dict[int | None, dict[str, object]] = {}
+        self.warnings: list[str] = []
+        read = {name for each in self._statements for name in (*each.inputs, *each.late)}
+        values = {name: variables[name] for name in sorted(read & variables.keys())}
+        nodes = [each.node for each in self._statements]
+        named = (
+            name_of(part) for node in nodes for part in ast.walk(node) if isinstance(part, ast.Name | ast.Attribute)
+        )
+        reach = Reach(values.values(), named)
+        found = [(name, sets_in([value], MOST_PARTS)) for name, value in (*values.items(), *reach.variables)]
+        if not any(sets for _, sets in found) and not reach.makes_sets and not may_make_sets(nodes):
+            return
+
+        sets = {name: value for name, value in values.items() if type(value) in (set, frozenset) and loses_order(value)}
+        replaced = {node for number, group in enumerate(groups) for node in self._list_members(number, group, sets)}
+        flow = SetFlow(nodes, variables, replaced=replaced)
+        flow.add_functions(reach.functions)
+        for name, places in found:
+            flow.add_variable(name, places)
+        self._warn(flow, list(lines))
+
+    def members_for(self, line: Line) -> dict[str, object]:
+        """Return what a line has in the place of some variables."""
+        return self._members.get(line.group, {})
+
+    def _list_members(self, number: int, group: Sequence[Statement], sets: Mapping[str, Any]) -> Iterator[ast.Name]:
+        """Give a group the members of the sets over which it only iterates, and yield the uses of their names."""
+        for name, value in sets.items():
+            if not any(name in each.inputs for each in group) or any(_needs_set(each, name) for each in group):
+                continue
+            iteration = _Iteration(self._variables)
+            if iteration.is_all(name, [each.node for each in group]) and iteration.uses_order:
+                # A dict has that order too, and finds a member as quickly as a set.
+                members = dict.fromkeys(value) if iteration.tests_membership else list(value)
+                self._members.setdefault(number, {})[name] = members
+                yield from (node for each in group for node in free_names(each.node) if node.id == name)
+
+    def _warn(self, flow: SetFlow, lines: Sequence[Line]) -> None:
+        uses = [use for use in flow.uses() if use.has_positions]
+        repeats = Counter(ast.dump(use.node) for use in uses if not use.function and not isinstance(use.node, ast.Name))
+        kept = self._kept(flow)
+        in_notebook = [part for line in lines for part in _evaluated_here(line)]
+        warned: set[Origin] = set()
+        for use in uses:
+            if not use.function and any(_contains(part, use.node) for part in in_notebook):
+                continue
+            # Equal expressions such as `set(names)` have the same order in Python.
+            is_repeated = not use.function and repeats[ast.dump(use.node)] > 1
+            origins = {each for each in use.origins if isinstance(each, str) or each in kept or is_repeated}
+            if origins - warned:
+                warned |= origins
+                self.warnings.append(warning_of(use, f"line {use.node.lineno}"))
+        # The copies on nodes often agree with each other, but not with the notebook.
+        for members in self._members.values():
+            for name in warned.intersection(members):
+                del members[str(name)]
+        self.warnings = list(dict.fromkeys(self.warnings))
+
+    def _kept(self, flow: SetFlow) -> set[Origin]:
+        """Return the sets that leave their statement. One that each iteration of a loop assigns anew does not."""
+        kept: set[Origin] = set()
+        for statement in self._statements:
+            for name in statement.outputs:
+                is_read = any(name in each.inputs for each in self._statements if each is not statement)
+                is_temporary = isinstance(statement.node, ast.For | ast.While) and not is_read
+                sets = flow.sets_of(ast.Name(name))
+                kept.update(origin for origin, depth in sets if depth or not is_temporary)
+            for node in ast.walk(statement.node):
+                if isinstance(node, ast.Attribute | ast.Subscript) and isinstance(node.ctx, ast.Store):
+                    kept.update(origin for origin, _ in flow.sets_of(node))
+        return kept
+
+
+class _Iteration:
+    """Finds out whether code, and the functions to which it passes a variable, only iterate over that.
+
+    Attributes:
+        uses_order: Whether the order matters to any of it.
+        tests_membership: Whether any of it has the variable after `in`.
+    """
+
+    def __init__(self, variables: Mapping[str, Any]) -> None:
+        self._variables = variables
+        self._followed: set[tuple[FunctionType, str]] = set()
+        self.uses_order = False
+        self.tests_membership = False
+
+    def is_all(self, name: str, trees: Sequence[ast.AST], variables: Mapping[str, Any] | None = None) -> bool:
+        """Return whether that is all that some code does with a variable."""
+        variables = self._variables if variables is None else variables
+        nodes = [node for tree in trees for node in ast.walk(tree)]
+        own = {name_of(node.func) for node in nodes if isinstance(node, ast.Call) and _own(node.func, variables)}
+        assigned = {node.id for node in nodes if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store)}
+        assigned |= {node.arg for node in nodes if isinstance(node, ast.arg)}
+        for parent in nodes:
+            for node in ast.iter_child_nodes(parent):
+                value = node.value if isinstance(node, ast.keyword) else node
+                if not isinstance(value, ast.Name) or value.id != name or isinstance(parent, ast.keyword):
+                    continue
+                is_known = not isinstance(parent, ast.Call) or getattr(parent.func, "id", "") not in assigned
+                if not is_known or not self._only_iterates(parent, node, variables):
+                    return False
+        self.uses_order |= any(getattr(node, "id", "") == name for node, _ in ordered_expressions(nodes, own))
+        return True
+
+    def _only_iterates(self, parent: ast.AST, node: ast.AST, variables: Mapping[str, Any]) -> bool:
+        match parent:
+            case ast.For() | ast.comprehension():
+                return node is parent.iter
+            case ast.Starred(ctx=ast.Load()) | ast.YieldFrom() | ast.Assign([ast.Tuple() | ast.List()]):
+                return True
+            case ast.Compare(ops=[ast.In() | ast.NotIn()], comparators=[container]) if node is container:
+                self.tests_membership = True
+                return True
+            case ast.Call(function) if node is not function:
+                if (own := _own(function, variables)) is not None:
+                    return self._only_iterates_in(own, parent, node)
+                return _is_of_library(function, variables) and name_of(function) in _ONLY_ITERATE
+        return False
+
+    def _only_iterates_in(self, function: FunctionType, call: ast.Call, argument: Any) -> bool:
+        code = function.__code__
+        definition = definition_of(code, code.co_filename)
+        if definition is None or any(isinstance(each, ast.Starred) for each in call.args):
+            return False
+        parameters = code.co_varnames[: code.co_argcount + code.co_kwonlyargcount]
+        if isinstance(argument, ast.keyword):
+            name = argument.arg
+        else:
+            name = dict(zip(call.args, parameters[: code.co_argcount], strict=False)).get(argument)
+        if name is None or name not in parameters or {"locals", "vars", "eval"} & {*code.co_names}:
+            return False
+        if (function, name) in self._followed:
+            return True
+        self._followed.add((function, name))
+        return self.is_all(name, [definition], function.__globals__)
+
+
+def _own(function: ast.expr, variables: Mapping[str, Any]) -> FunctionType | None:
+    """Return the function of the user that a name means."""
+    value = variables.get(function.id) if isinstance(function, ast.Name) else None
+    return value if type(value) is FunctionType and not is_of_library(value) else None
+
+
+def _is_of_library(function: ast.expr, variables: Mapping[str, Any]) -> bool:
+    """Whether a name is not that of something which the user has defined. A method counts by its name."""
+    if not isinstance(function, ast.Name) or function.id not in variables:
+        return True
+    value = variables[function.id]
+    return isinstance(value, type | FunctionType | BuiltinFunctionType) and is_of_library(value)
+
+
+def _needs_set(statement: Statement, name: str) -> bool:
+    """Whether a statement changes a variable, has another version of it, or can read it without naming it."""
+    if statement.inputs.get(name) or name in statement.outputs or name in statement.foreseen:
+        return True
+    if Act.NEEDS_NAMESPACE in statement.effects.acts or (statement.detached and name in statement.late):
+        return True
+    texts = (node.value for node in ast.walk(statement.node) if isinstance(node, ast.Constant))
+    return any(f"@{name}" in text for text in texts if isinstance(text, str))
+
+
+def _evaluated_here(line: Line) -> Iterator[ast.expr]:
+    """Yield the parts of a line that the notebook evaluates: calls in arguments, and the loops of a fan-out."""
+    yield from line.local_calls
+    if line.is_group and isinstance(line.statement.value, ast.ListComp):
+        yield from (loop.iter for loop in line.statement.value.generators)
+
+
+def _contains(outer: ast.expr, inner: ast.expr) -> bool:
+    """Compare by position, because a line has copies of the nodes of its statement."""
+    if not hasattr(outer, "lineno") or not hasattr(inner, "lineno"):
+        return False
+    begins_within = (outer.lineno, outer.col_offset) <= (inner.lineno, inner.col_offset)
+    ends = [(each.end_lineno or 0, each.end_col_offset or 0) for each in (inner, outer)]
+    return begins_within and ends[0] <= ends[1]

@@ -1,0 +1,228 @@
+"""Results stay with their members of a set, and rows stay shared, or a message names the difference."""
+
+import warnings
+
+import pytest
+from IPython.core.interactiveshell import InteractiveShell
+from IPython.utils.capture import capture_output
+
+from mpreg_lab import earlier_cells
+from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.notebook.settings import reset
+from mpreg_lab.values.comparing import sharing
+
+NOTEBOOK = """
+import functools, operator
+import joblib, pandas as pd
+import mpreg_lab
+from mpreg_lab import Step, Workflow
+cluster = mpreg_lab.LocalCluster(2, processes=True, slots=1)
+def revenue(shop): return 100 * int(shop.split()[1])
+def revenues(members): return [revenue(member) for member in members]
+def load(): return {f"shop {n}" for n in range(12)}
+def of_global(_): return [revenue(shop) for shop in shops]
+def of_default(_, members=load()): return revenues(members)
+def of_row(row): return revenues(row["shops"])
+def with_members(_):
+    members = load()
+    return members, revenues(members)
+def is_known(shop): return shop in shops
+def in_order(members): return [revenue(member) for member in sorted(members)]
+def count(members):
+    total = 0
+    for member in members:
+        total += revenue(member) > 300
+    return total + len(members)
+def unique(text):
+    shops = set(text.split())
+    return [word for word in shops]
+def first(shops): return [shop for shop in shops][0]
+class Chain:
+    def __init__(self): self.members = load()
+    def totals(self, _): return revenues(self.members)
+    def size(self, _): return len(self.members)
+class Caller(Chain):
+    def __call__(self, _): return self.totals(0)
+def tag(tags): return len(operator.iadd(tags, ["vip"]))
+def customers(n=3): return pd.DataFrame({"spent": range(n), "tags": [[k] for k in range(n)]})
+"""
+WORKFLOW = "%%mpreg_workflow --assign -o run\n"
+
+
+@pytest.fixture(scope="module")
+def shell():
+    shell = InteractiveShell()
+    shell.run_cell("%load_ext mpreg_lab")
+    earlier_cells.forget()
+    said(shell, f"%mpreg config view none\n{NOTEBOOK}")
+    yield shell
+    shell.run_line_magic("unload_ext", "mpreg_lab")
+    for cluster in running_clusters():
+        cluster.stop()
+    reset()
+    shell.history_manager.end_session()
+    shell.reset(new_session=False)
+    shell.restore_sys_module_state()
+    InteractiveShell.clear_instance()
+
+
+def said(shell, cell):
+    """Run a cell, and return its messages."""
+    with capture_output() as shown, warnings.catch_warnings(record=True) as warned:
+        warnings.simplefilter("always")
+        result = shell.run_cell(cell, store_history=True)
+    result.raise_error()
+    return [*(shown.stdout + shown.stderr).splitlines(), *(str(each.message) for each in warned)]
+
+
+@pytest.fixture
+def notebook(shell):
+    said(shell, "shops, closed = load(), {'shop 1', 'shop 2'}\nchains = {'north': load()}")
+    return shell
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "totals = [revenue(shop) for shop in shops]\npairs = dict(zip(shops, totals))",
+        "totals = revenues(shops)\npairs = {shop: total for shop, total in zip(shops, totals)}",
+        "totals = revenues(members=shops)\npairs = dict(zip([*shops], totals))",
+        "totals, pairs = [], {}\nfor shop in shops:\n    pairs[shop] = revenue(shop)\n    totals += [pairs[shop]]",
+        "totals = [revenue(s) for s in shops]\npairs = {s: totals[n] for n, s in enumerate(shops) if s in shops}",
+        "shops = {'shop 1', 'shop 5', 'shop 7', 'shop 9'}\ntotals = revenues(shops)\npairs = dict(zip(shops, totals))",
+    ],
+)
+def test_steps_iterate_over_a_set_of_the_notebook_in_its_order(notebook, cell):
+    assert said(notebook, WORKFLOW + cell) == []
+
+    assert notebook.ev("type(shops) is set and totals == revenues(shops)")
+    assert notebook.ev("pairs == {shop: revenue(shop) for shop in shops}")
+
+
+def test_a_loop_over_a_set_stays_parallel(notebook):
+    said(notebook, WORKFLOW + "totals = [revenue(shop) for shop in shops]\npairs = dict(zip(shops, totals))")
+
+    assert notebook.ev("sum(name.startswith('totals[') for name in run.record.steps)") == 12
+
+
+@pytest.mark.parametrize(
+    ("cell", "subject"),
+    [
+        (
+            WORKFLOW + "made = load()\ntotals = [revenue(shop) for shop in made]",
+            "line 3 uses the order of the set 'made'",
+        ),
+        (WORKFLOW + "shops.add('shop 20')\ntotals = list(map(revenue, shops))", "line 3 uses"),
+        (WORKFLOW + "totals = revenues(chains['north'])", "revenues() uses the order of the set 'members'"),
+        (WORKFLOW + "totals = of_global(0)", "of_global() uses the order of the set 'shops'"),
+        (
+            WORKFLOW + "totals = [revenue(s) for s in shops - closed]\npairs = dict(zip(shops - closed, totals))",
+            "line 3",
+        ),
+        (WORKFLOW + "made, totals = with_members(0)", "revenues() uses"),
+        ("mpreg_lab.parallel_map(of_global, range(3));", "of_global() uses"),
+        ("list(cluster.map(revenues, [[], shops]));", "revenues() uses"),
+        ("list(cluster.map(of_row, [{'shops': shops}]));", "revenues() uses"),
+        ("list(cluster.map(of_default, range(2)));", "revenues() uses"),
+        ("list(cluster.map(Caller(), range(2)));", "revenues() uses"),
+        ("list(cluster.map(with_members, range(2)));", "revenues() uses"),
+        ("cluster.submit(functools.partial(of_default, 0), shops).result();", "revenues() uses"),
+        ("cluster.submit(revenues, members=shops).result();", "revenues() uses"),
+        ("cluster.run(Workflow([Step('a', 'revenues', (shops,))]));", "revenues() uses"),
+        ("mpreg_lab.apply(pd.Series([shops, closed]), revenues);", "revenues() uses"),
+        ("mpreg_lab.apply(pd.DataFrame({'shops': [shops, closed]}), of_row, axis=1);", "revenues() uses"),
+        (
+            "with joblib.parallel_config('mpreg'):\n    joblib.Parallel(2)([joblib.delayed(of_global)(0)] * 2)",
+            "of_global() uses",
+        ),
+    ],
+)
+def test_any_other_use_of_the_order_of_a_copy_gets_one_warning(notebook, cell, subject):
+    (message,) = [line for line in said(notebook, cell) if "set" in line]
+
+    assert message.startswith(subject)
+    assert "sorted(" in message
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        WORKFLOW + "known = [is_known(shop) for shop in ('shop 1', 'a')]\nn = len(shops)\nm = count(chains['north'])",
+        WORKFLOW + "made = load()\ntotals = [revenue(shop) for shop in sorted(made)]\nboth = made & shops",
+        WORKFLOW + "made = load()\npairs = {shop: revenue(shop) for shop in made}\nn = sum(len(s) for s in made)",
+        WORKFLOW + "totals = [revenue(shop) for shop in chains['north']]\nwords = unique('a b')",
+        WORKFLOW + "n = len(shops)\nshop = first(['a', 'b'])",
+        "list(cluster.map(revenue, shops)), list(cluster.map(is_known, ['a'])), list(cluster.map(unique, ['a b']));",
+        "list(cluster.map(in_order, [shops])), list(cluster.map(count, [shops]));",
+        "list(cluster.map(Chain().size, 'a'));",
+        "cluster.submit(first, {1, 2, 3}).result(), cluster.submit(revenues, {'shop 1'}).result();",
+    ],
+)
+def test_code_that_tests_counts_or_sorts_gets_no_warning(notebook, cell):
+    assert said(notebook, cell) == []
+
+
+def test_a_parallel_loop_keeps_the_order_of_the_sets_that_it_returns(notebook):
+    said(notebook, "%%mpreg_parallel --always\npairs = [with_members(n) for n in range(4)]")
+
+    assert notebook.ev("all(revenues(members) == totals for members, totals in pairs)")
+
+
+@pytest.mark.parametrize("size", [1000, 1001])
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "rows = sorted(rows, key=lambda row: -row['n'])",
+        "by_n = {row['n']: row for row in rows}\nrows = list(by_n.values())",
+        "by_n = dict(enumerate(rows))\nrows = [row for _, row in sorted(by_n.items())]",
+        "rows = list(rows)\nrows = tuple(reversed(rows))",
+    ],
+)
+def test_many_rows_stay_those_of_an_index(shell, cell, size):
+    said(shell, f"rows = [{{'n': n}} for n in range({size})]\nindex = list(rows)")
+
+    assert said(shell, WORKFLOW + cell) == []
+
+    assert shell.ev("all(index[row['n']] is row for row in rows)")
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "large = table[table.spent > 0]",
+        "large = table[table.spent > 0].copy()\nlarge['double'] = 2 * large.spent\nlarge['size'] = large.tags.map(len)",
+        "table['double'] = 2 * table.spent\nlarge = table[table.spent > 0]",
+        "table = table.sort_values('spent', ascending=False)\nlarge = table.iloc[:2]",
+    ],
+)
+def test_a_selection_of_a_table_keeps_the_lists_in_its_cells(shell, cell):
+    said(shell, "table = customers()\nlists = list(table.tags)")
+
+    assert said(shell, WORKFLOW + cell) == []
+
+    assert shell.ev("[lists[tags[0]] is tags for tags in large.tags]") == [True, True]
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        "for tags in large['tags']:\n    tags.append('vip')",
+        "large['size'] = large.tags.map(tag)",
+        "large['a'] = 1\nlarge['b'] = 2\nn = large.tags.map(tag).sum()",
+    ],
+)
+def test_a_change_of_such_a_list_names_the_table_that_misses_it(shell, change):
+    messages = said(shell, f"{WORKFLOW}table = customers()\nlarge = table[table.spent > 0].copy()\n{change}")
+
+    assert any("has changed a copy of 'table'" in message for message in messages)
+
+
+def test_sharing_beyond_the_end_of_the_search_gets_a_message(shell, monkeypatch):
+    monkeypatch.setattr(sharing, "_MOST_OBJECTS", 50)
+    said(shell, "rows = [[n] for n in range(200)]\nindex = rows[:3]")
+    on_threads = "%%mpreg_workflow --assign --threads\n"
+
+    assert said(shell, on_threads + "fresh = list(map(list, rows))") == []
+    (message,) = said(shell, on_threads + "rows = sorted(rows, reverse=True)")
+
+    assert "'rows' shares objects with 'index'" in message
