@@ -105,7 +105,7 @@ class Notebook:
             warnings.simplefilter("always")
             result = self.shell.run_cell(source, store_history=True)
         error = result.error_before_exec or result.error_in_exec
-        texts = [str(warning.message) for warning in warned]
+        texts = [str(warning.message) for warning in warned] + _MESSAGE.findall(output.stdout)
         return Outcome(self._observed, error, texts, output.stdout, frozenset(calls_in_notebook))
 
     def require(self, source: str) -> None:

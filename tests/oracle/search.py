@@ -4,6 +4,7 @@
 --seeds 5000 --first 100   tests the seeds from 100 on
 --seeds 5000 --cells       tests only ordinary cells
 --seeds 300 --versions     tests cells that replace a value line by line
+--seeds 300 --copies       tests sets, shared rows and attributes of tables
 --seed 123                 prints the program of one seed, and the difference
 --seed 123 --shrink        keeps only the thresholds that cause the difference
 
@@ -27,6 +28,7 @@ from dataclasses import asdict, dataclass, field, replace
 from pathlib import Path
 
 from tests.oracle.cells import generate as cell_of
+from tests.oracle.copies import generate as copies_of
 from tests.oracle.pipelines import generate as pipeline_of
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.programs import generate as program_of
@@ -139,12 +141,12 @@ def _run_kernel(folder: Path, programs: list[Program], session: int, findings: F
     (folder / "programs.json").write_text(json.dumps(sent))
     inherited = [Path(path).resolve() for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     environment = {
-        **os.environ,
+        **{name: value for name, value in os.environ.items() if not name.startswith(("MPREG_", "DASK_", "PYTEST_"))},
+        "MPREG_LAB_STRICT_VIEWS": "1",
+        "MPREG_PROGRESS": "off",  # Advice after a slow cell would differ from the output of plain Python.
         "PYTHONPATH": os.pathsep.join(map(str, [folder / "site-packages", *inherited, HERE.parents[1]])),
         "PYTHONHASHSEED": str(1 + session),
         "IPYTHONDIR": str(folder / "ipython"),
-        "MPREG_STORE": "",
-        **dict.fromkeys(("OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "POLARS_MAX_THREADS"), "1"),
     }
     code = "import pathlib, oracle.kernel; oracle.kernel.main(pathlib.Path.cwd())"
     with (folder / "output").open("wb") as output:
@@ -178,10 +180,11 @@ def main() -> int:
     parser.add_argument("--dask", action="store_true", help="with DaskCluster in place of LocalCluster")
     parser.add_argument("--cells", action="store_true", help="only the seeds of ordinary cells")
     parser.add_argument("--versions", action="store_true", help="with the programs of versions.py")
+    parser.add_argument("--copies", action="store_true", help="with the programs of copies.py")
     options = parser.parse_args()
 
     def program_of(seed: int) -> Program:
-        program = versions_of(seed) if options.versions else generate(seed)
+        program = versions_of(seed) if options.versions else copies_of(seed) if options.copies else generate(seed)
         return on_dask(program) if options.dask else program
 
     if options.seed is not None:

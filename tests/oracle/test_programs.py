@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 import mpreg_lab
-from tests.oracle import versions
+from tests.oracle import copies, versions
 from tests.oracle.programs import Program, on_dask
 from tests.oracle.search import batches, generate, is_pipeline, run_batch
 
@@ -49,6 +49,14 @@ def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
     programs = list(map(versions.generate, seeds))
 
     assert not run_batch(programs).failed, "python -m tests.oracle.search --versions --seed N"
+
+
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize("seeds", [range(100, 120), pytest.param(range(300), marks=pytest.mark.weekly)], ids=str)
+def test_sets_shared_rows_and_attributes_differ_only_with_a_message(seeds):
+    programs = list(map(copies.generate, seeds))
+
+    assert not run_batch(batches(programs)[0]).failed, "python -m tests.oracle.search --copies --seed N"
 
 
 @pytest.mark.timeout(600)
