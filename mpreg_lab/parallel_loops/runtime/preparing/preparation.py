@@ -10,7 +10,6 @@ and a loop is prepared anew for each parallel run.
 from __future__ import annotations
 
 import ast
-import warnings
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
@@ -43,6 +42,7 @@ from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_amo
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.worker import work
+from mpreg_lab.support.warning_filters import current_log
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.reached_variables import variables_in
@@ -243,7 +243,7 @@ class Prepared:
 
     def _check_recorded_warnings(self) -> None:
         """Raise StaysError inside `catch_warnings(record=True) as log`. Nodes print their warnings."""
-        log = getattr(getattr(warnings, "_showwarnmsg_impl", None), "__self__", None)
+        log = current_log()
         if type(log) is not list or self.options.independent:
             return
         # Test runners record too, but into no variable of the user.
