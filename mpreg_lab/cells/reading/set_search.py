@@ -97,7 +97,7 @@ def _items_of(value: Any) -> Iterable[Any]:
         return chain.from_iterable(dict.items(value))
     for kind in (list, tuple, deque, set, frozenset):
         if issubclass(type(value), kind):
-            return kind.__iter__(value)  # type: ignore[attr-defined, no-any-return]  # Not the method of a subclass.
+            return kind.__iter__(value)  # Not the method of a subclass.
     return value.flat if has_cells(value) else cells_of(value) or ()
 
 

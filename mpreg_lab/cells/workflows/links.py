@@ -370,7 +370,7 @@ class Links:
                 if not self._keep_cells(name, path, steps, parts) and is_inside:
                     return False
             else:
-                single += [(part, (*path, step)) for step, part in zip(steps, parts, strict=True)]  # type: ignore[misc]  # They are from paths.
+                single += [(part, (*path, step)) for step, part in zip(steps, parts, strict=True)]  # type: ignore[arg-type]  # They are from paths.
         return all(self._keep_part(name, part, path) for part, path in single)
 
     def _keep_cells(self, name: str, path: Path, steps: list[Step], cells: list[Any]) -> bool:

@@ -101,7 +101,7 @@ class Starter(Submitter):
         return with_cache(workflow) if self.caches and isinstance(workflow, Workflow) else workflow
 
     def _check_sets_of(self, workflow: Workflow) -> None:
-        calls: dict[object, tuple[Any, dict[int | str, list[Any]]]] = {}
+        calls: dict[object, tuple[Any, dict[object, list[Any]]]] = {}
         for step in workflow.steps:
             is_sent = step.function == SENT_FUNCTION and bool(step.args)
             function, args = (step.args[0], step.args[1:]) if is_sent else (step.function, step.args)

@@ -9,7 +9,7 @@ Only one thread at a time adds items. They are pending before their run sends th
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
@@ -156,7 +156,7 @@ class ItemAdder:
                 self._add_steps(arguments[first : first + MAX_STEPS])
 
     def _check_sets(self, calls: FlatArguments | TableBlocks) -> None:
-        arguments: dict[int, list[Any]]
+        arguments: dict[int, Sequence[Any]]
         if self.call.settings.share_values:
             arguments = {}
         elif isinstance(calls, FlatArguments):

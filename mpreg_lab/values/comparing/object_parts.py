@@ -37,7 +37,7 @@ _OF_THE_PROCESS = frozenset(
 )
 TABLE_NAMES = ("DataFrame", "Series")
 VIEWS = frozenset((type({}.values()), type({}.items())))
-_OF_CONTAINERS = (iter([]), iter(()), reversed([]), iter({}.values()), iter({}.items()))
+_OF_CONTAINERS: tuple[object, ...] = (iter([]), iter(()), reversed([]), iter({}.values()), iter({}.items()))
 ITERATORS = frozenset((*map(type, _OF_CONTAINERS), reversed, zip, enumerate, map, filter))
 """The iterators whose pickles show what they read."""
 _BASIC = frozenset((list, tuple, dict, set, frozenset, deque))
