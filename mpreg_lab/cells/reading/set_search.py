@@ -158,7 +158,7 @@ def _called(functions: list[FunctionType], references: list[Any], names: set[str
     needed: dict[FunctionType, str] = {}
     for kind in references:
         if isinstance(kind, type) and not any(is_library(module_of(base)) for base in kind.__mro__[:-1]):
-            for name, member in vars(kind).items():
+            for name, member in vars(kind).copy().items():
                 is_implicit = name.startswith("__") and name not in ("__init__", "__post_init__", "__repr__")
                 if type(member) is FunctionType and not is_implicit:
                     needed[member] = kind.__name__ if name.endswith("init__") else name
