@@ -53,6 +53,7 @@ from .places import (
     chosen_by,
     client_in,
     describe_result,
+    may_append,
     opened_database,
     paths_of,
 )
@@ -93,6 +94,7 @@ class Effects:
         accesses_by_call: The accesses of each of its own calls, without those of the calls in the arguments.
         paths: The files and folders that it is known to use, also in functions.
         writes_file: Whether it writes a file other than through a program or a connection.
+        may_append: Whether a second run of it may add to a file, instead of replacing it.
         writing: Its own calls that may write a file, a database or to a service, or run a program.
         checks: Whether it shows that it may raise an exception or exit, also in functions.
         checking: Its own calls that do so.
@@ -129,6 +131,7 @@ class Effects:
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
     paths: set[Access] = field(default_factory=set)
     writes_file: bool = False
+    may_append: bool = False
     writing: set[ast.Call] = field(default_factory=set)
     checks: bool = False
     checking: set[ast.Call] = field(default_factory=set)
@@ -944,6 +947,7 @@ class Reader:
         effects = self._effects
         is_indirect = call.origin.startswith("subprocess.") or catalog.runs_program(call.origin)
         effects.writes_file |= Act.WRITES_FILE in acts and not (is_indirect or conventions.writes_sql(call.name))
+        effects.may_append |= Act.WRITES_FILE in acts and (is_indirect or may_append(call))
         for path in paths_of(call, acts):
             effects.paths.add(path._replace(if_missing=path.address in self._missing))
             if conventions.tests_file(call.name):
@@ -1162,6 +1166,7 @@ class Reader:
         for name in code.compiled.co_names:
             self._check(bool(conventions.checks(name)))
             self._effects.writes_file |= bool(catalog.writes_file(name))
+            self._effects.may_append |= bool(catalog.writes_file(name))
             for act, matches in ACTS_BY_NAME.items():
                 if matches(name):
                     self._act(act)

@@ -275,6 +275,14 @@ def paths_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[Access]:
             yield Access(Place.FILES, writes, posixpath.normpath(text.replace("\\", "/")), call.name, appends=appends)
 
 
+def may_append(call: LibraryCall) -> bool:
+    """Whether a call that writes a file has a mode which is not known to replace the file."""
+    modes = [each.text for each in _mode_of(call)]
+    if any(re.fullmatch(r"[ax][bt+]*", each.text) for each in call.given):
+        return True
+    return bool(modes) and not any(re.fullmatch(r"w[bt+]*", mode) for mode in modes)
+
+
 def _mode_of(call: LibraryCall) -> Value:
     return call.given if call.name == "open" else call.keywords.get("mode", NOTHING)
 

@@ -23,6 +23,7 @@ from mpreg_lab.values.packing.blame import is_plain, is_serialisable
 
 from .brief_code import is_brief
 from .flow import Flow, Statement
+from .uses import accumulates
 
 _STAYS_ON_NODE = frozenset((Trait.LOCAL, Trait.ITERATOR, Trait.ADVANCED, Trait.FIGURE, Trait.WIDGET))
 _OF_PROCESS = frozenset((Act.PLOTS, Act.RUNS_ALONE))
@@ -134,6 +135,8 @@ class Division:
             )
             if (
                 leaves_behind
+                # If its value could not be sent, it would have to run again.
+                or (accumulates(step) and any(map(str.isidentifier, step.outputs)))
                 or flow.calls_async(step)
                 or not shared_acts.isdisjoint(step.effects.acts)
                 or any(_has_identity(values[name]) for name in of_notebook & attached)

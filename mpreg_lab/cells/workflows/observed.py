@@ -64,7 +64,7 @@ class Observed:
 
     def group_of(self, step: str) -> int | None:
         """Return the group of a step. None: it is from an earlier run."""
-        return self.uses.groups.get(step, self.uses.groups.get(line_of(step)))
+        return self.uses.group_of(step)
 
     def statements_of(self, step: str) -> list[Use]:
         """Return the statements to which a step belongs."""

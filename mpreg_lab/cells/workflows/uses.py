@@ -14,6 +14,7 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
+from mpreg_lab.workflow.steps.names import line_of
 
 from .brief_code import is_brief
 from .flow import Flow, Statement
@@ -46,6 +47,7 @@ class Use:
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
         is_brief: Whether its code usually takes little time.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
+        accumulates: See the function.
         only_inserts: See `shared_places.only_inserts`.
         existing_files: The absolute paths of `shared_places.existing_files`, with their sizes before the run.
         given_files: See `Effects`.
@@ -72,6 +74,7 @@ class Use:
     is_serial: bool
     is_brief: bool
     has_writing_items: bool
+    accumulates: bool
     only_inserts: bool
     existing_files: dict[str, int]
     given_files: dict[str, bool]
@@ -162,6 +165,10 @@ class Uses:
             writers |= writes << group
         return {group for group in self.with_files if racing >> group & 1}
 
+    def group_of(self, step: str) -> int | None:
+        """Return the group of a step, which can be an item of a fan-out."""
+        return self.groups.get(step, self.groups.get(line_of(step)))
+
     def seen_later(self) -> set[int]:
         """Return the groups after which another statement uses one of their inputs, or what may share parts with it."""
         last_use = {holder: use for use in self.statements for holder in use.reads}
@@ -247,6 +254,7 @@ def uses_of(
             is_serial=_is_serial(statement),
             is_brief=_only_seeds(statement) or is_brief([statement.node], namespace),
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
+            accumulates=accumulates(statement),
             only_inserts=only_inserts(statement),
             existing_files=sizes_of(existing_files(statement)),
             given_files=statement.effects.given_files,
@@ -280,6 +288,13 @@ def _opaque_statements(flow: Flow, namespace: Mapping[str, object]) -> set[State
         if statement.effects.is_opaque or flow.calls_registered(statement) or has_objects or found.intersection(makers):
             found.add(statement)
     return found
+
+
+def accumulates(statement: Statement) -> bool:
+    """Whether a statement must not run twice, because it may append to a file, remove one or change a database."""
+    effects = statement.effects
+    writes_database = any(each.writes and each.place is Place.DATABASE for each in effects.accesses)
+    return effects.may_append or writes_database or Act.REMOVES_FILE in effects.acts
 
 
 def _writes_files(statement: Statement) -> bool:

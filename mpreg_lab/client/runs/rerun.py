@@ -157,9 +157,9 @@ class Rerun:
             record.earlier_s = old.earlier_s + old.start_s + (old.duration_s or old.now_s)
 
 
-def warn_if_outdated(reuse: Reuse, run: _Run) -> None:
-    """Warn if a new run reuses outdated results."""
-    if text := reuse.message("rerun(from_outdated=True)"):
+def warn_of_rerun(reuse: Reuse, run: _Run, undone: str) -> None:
+    """Warn if a new run reuses outdated results, or if there is a text about what it leaves undone."""
+    for text in filter(None, (reuse.message("rerun(from_outdated=True)"), undone)):
         try:
             warn_caller(text)
         except Warning:  # The caller does not receive the run.

@@ -78,7 +78,7 @@ from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 from .code_versions import note_unmodified, note_versions
 from .completion import Completion
 from .failed_items import debug_note, set_note
-from .rerun import Rerun, warn_if_outdated
+from .rerun import Rerun, warn_of_rerun
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
 from .run_results import RunResults, Taken, is_modified
@@ -139,6 +139,8 @@ class Run(SavedRun):
         plain: Whether a notebook displays the run as plain text.
     """
 
+    _left_out = ""
+    """The lines below the steps of its cell that the notebook runs, such as "lines 5, 6". A rerun lacks them."""
     _watch: Watch | None = None
     _review: RunReview | None = None
     _continues: tuple[RunRecord, ...] = ()
@@ -689,7 +691,7 @@ class Run(SavedRun):
         """
         with program:
             run, reuse = start_rerun(self, from_failed, from_step, from_outdated, timeout)
-            warn_if_outdated(reuse, run)
+            warn_of_rerun(reuse, run, self._rerun_warning())
             if wait:
                 run.join()
         return run.wait() if wait and check else run
@@ -709,10 +711,16 @@ class Run(SavedRun):
         with program:
             run = await rerun.start_async(self._rerun)
             run._take_over(rerun, self)
-            warn_if_outdated(rerun.reuse, run)
+            warn_of_rerun(rerun.reuse, run, self._rerun_warning())
             if not wait:
                 return run
             return await (run if check else run.ended())
+
+    def _rerun_warning(self) -> str:
+        """Return what a rerun leaves undone. Empty: nothing."""
+        if not self._left_out:
+            return ""
+        return f"A rerun does not repeat {self._left_out}, which only the notebook can run. Run the cell again"
 
     def _workflow_to_repeat(self) -> Workflow:
         return self.template or self.workflow
@@ -748,6 +756,7 @@ class Run(SavedRun):
     def _take_over(self, rerun: Rerun, old: Run) -> None:
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
         self.cell = old.cell
+        self._left_out = old._left_out
         self.constants = old.constants
         self._without_stages = old._without_stages
         if rerun.change is not None:

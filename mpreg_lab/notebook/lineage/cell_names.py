@@ -18,14 +18,14 @@ from mpreg_lab.cells.workflows.left_seeds import left_seeds
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
 from mpreg_lab.cells.workflows.made_functions import attach_functions
 from mpreg_lab.cells.workflows.observed import Observed
-from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.outcome import Linker, Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
-from mpreg_lab.notebook.output.cell_findings import rest_after
+from mpreg_lab.notebook.output.cell_findings import needed_rest_after, rest_after
 from mpreg_lab.notebook.output.cell_stages import kept_result
 from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
@@ -61,7 +61,7 @@ class BuiltCell:
         rest: These lines and those that are left, if its run has failed in that way.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
         own_variables: What it assigns instead of the notebook's, if it is a part of a cell without `--assign`.
-        left_out: The lines below its steps that the notebook runs, such as "lines 5, 6". A rerun does not have them.
+        needed: If the notebook runs lines below its steps, the variables that must come back from the nodes.
     """
 
     outcome: Outcome
@@ -75,7 +75,7 @@ class BuiltCell:
     resumes: bool = False
     rest: Rest | None = None
     own_variables: dict[str, Any] | None = None
-    left_out: str = ""
+    needed: Collection[str] | None = None
 
     def clearings(self) -> int | None:
         """Return how often its history was cleared. None: it has none, or no longer."""
@@ -164,8 +164,8 @@ class CellNames:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
         if first in self._cells:
             self._cells[first].rest = None
-            if lines := self._cells[first].left_out:
-                terminal.warn(f"A rerun does not repeat {lines}, which only the notebook can run. Run the cell again")
+            if text := first._rerun_warning():
+                terminal.warn(text)
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
             self._add(self._cells[first], rerun)
 
@@ -202,6 +202,8 @@ class CellNames:
 
     def _take(self, source: _Source) -> None:
         outcome = source.cell.outcome
+        if self._prepare_rest(source):
+            return
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
                 outcome.finish(source.run.__getitem__)
@@ -242,6 +244,33 @@ class CellNames:
             say = terminal.say if has_only_items else terminal.warn
             say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
 
+    def _prepare_rest(self, source: _Source) -> bool:
+        """Assign only the lines that need not run again, if a line in the notebook would lack a value otherwise."""
+        cell, run = source.cell, source.run
+        if run is None or cell.needed is None or not cell.resumes:
+            return False
+        cell.resumes = False
+        outcome = cell.outcome
+        rest = cell.rest = needed_rest_after(run, outcome.uses, cell.needed)
+        if rest is None:
+            return False
+        for notice in run._take_notices():
+            terminal.highlight(notice.text)
+        names = self if cell.own_variables is None else CellNames(cell.own_variables)
+        observed = observed_in(run, outcome, names._variables)
+
+        def result_of(step: str) -> Any:
+            if outcome.uses.group_of(step) in rest.groups:
+                raise KeyError(step)
+            return run[step]
+
+        values = outcome.variables(result_of, _linker(run, outcome, observed))[0]
+        attach_functions(values, outcome.uses, names._variables)
+        names._assign_versions(rest.versions, values, run)
+        for name in outcome.names:
+            self._unassigned.pop(name, None)
+        return True
+
     def _execution_of(self, source: _Source) -> Execution:
         return (source.run is not None and self.lineage.execution_of(source.run)) or source.cell.execution
 
@@ -267,12 +296,7 @@ class CellNames:
                 causes.append(f"{type(error).__name__}: {error}")
                 raise
 
-        def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
-            if observed is None:
-                return []
-            return Links(observed, values, final_steps(outcome), cache(partial(kept_result, run))).repair(deleted)
-
-        values, deleted, messages = outcome.variables(result_of, link)
+        values, deleted, messages = outcome.variables(result_of, _linker(run, outcome, observed))
         messages += attach_functions(values, outcome.uses, self._variables)
         resumes, source.cell.resumes = source.cell.resumes, False
         if resumes and (rest := rest_after(run, outcome.uses)) is not None:
@@ -448,6 +472,15 @@ class CellNames:
         if variable := variable_of(source.run, self._variables):
             return f"write {item_of(variable, name)}, or {remedy}"
         return f"{remedy}, or add -o run and write {item_of('run', name)}"
+
+
+def _linker(run: Run, outcome: Outcome, observed: Observed | None) -> Linker:
+    def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
+        if observed is None:
+            return []
+        return Links(observed, values, final_steps(outcome), cache(partial(kept_result, run))).repair(deleted)
+
+    return link
 
 
 def _failed_lines(run: Run) -> list[int]:

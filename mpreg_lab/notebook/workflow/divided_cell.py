@@ -187,6 +187,7 @@ class DividedCell:
         below = self._statements[stretch[-1].position + 1 :]
         steps.cell.continues = noted
         steps.cell.left_out = _lines([each.node.lineno for each in below if has_work(each.node)])
+        steps.cell.needed = self._division.used_below(stretch) | _assigned_by_name(stretch)
         self._cell.parts.expect(each.node for each in below)
         say_doubts(steps)
         shown = run(steps)
@@ -225,6 +226,12 @@ class DividedCell:
         if not self._cell.options.assign:
             for name in self._variables.keys() - {"__name__", "__builtins__", *self._flow.needed}:
                 del self._variables[name]
+
+
+def _assigned_by_name(statements: Sequence[Statement]) -> set[str]:
+    """Return the variables that later cells are likely to use. Those inside of loops are not worth a repetition."""
+    assignments = [each for each in statements if isinstance(each.node, ast.Assign | ast.AnnAssign)]
+    return {name for each in assignments for name in each.effects.assigns}
 
 
 def _is_import(statement: Statement) -> bool:

@@ -4,7 +4,7 @@ from __future__ import annotations
 import __future__
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial
 from importlib.machinery import ModuleSpec
@@ -68,8 +68,10 @@ class WorkflowCell:
         """The line of each step that is known so far."""
         self.doubts: list[str] = []
         self.outdated: list[str] = []
-        self.left_out = ""
+        self.needed: Collection[str] | None = None
         """For these three, see `BuiltCell`."""
+        self.left_out = ""
+        """See `Run._left_out`."""
         self.parts = CellParts(self.text, self.variables)
 
     @property
@@ -82,6 +84,7 @@ class WorkflowCell:
         part = WorkflowCell(options, text, stays)
         part.variables = self.variables
         part.doubts = self.doubts
+        part.needed = self.needed
         part.left_out = self.left_out
         part.parts = self.parts
         return part

@@ -71,6 +71,7 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         mark_outdated(run, outdated)
         run_with_stage = None if built.skipped_stages is None else built.skipped_stages.run_with
         run.note_cell(built.outcome.values, run_with_stage, _builder_without_stages(built))
+        run._left_out = cell.left_out
         cell.parts.add_run(run, built.outcome, cell.lines)
         cell_names(cell.variables).add(noted, run)
     except KeyboardInterrupt:
@@ -137,7 +138,7 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     out_of_order = (read.mentioned.assigned & read.mentioned.read) - read.earlier.keys()
     noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
     noted.own_variables = cell.variables if cell.has_own_variables else None
-    noted.left_out = cell.left_out
+    noted.needed = cell.needed
     return noted
 
 

@@ -5,12 +5,26 @@ Neither affects a later call, which sets both again. So using such an object doe
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import cache, wraps
 from typing import Any
 
 from mpreg_lab.values.copies.class_rules import Outline, Rules, package_of
 
 _BACKEND = "_tokenizer"
-_PROBES = 64
+_KNOWN_METHODS = frozenset(
+    (
+        *("add_special_tokens", "add_tokens", "async_decode_batch", "async_encode", "async_encode_batch"),
+        *("async_encode_batch_fast", "decode", "decode_batch", "enable_padding", "enable_truncation", "encode"),
+        *("encode_batch", "encode_batch_fast", "from_buffer", "from_file", "from_pretrained", "from_str"),
+        *("get_added_tokens_decoder", "get_trainer", "get_vocab", "get_vocab_size", "id_to_token", "no_padding"),
+        *("no_truncation", "num_special_tokens_to_add", "post_process", "read_file", "save", "to_str", "token_to_id"),
+        *("tokenize", "train", "train_from_iterator"),
+    )
+)
+"""Those of native tokenizers and their models. Another one might change a vocabulary, which is then read each time."""
+
+_last_replacement = object()
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -58,19 +72,59 @@ def _outline_of_tokenizer(tokenizer: Any) -> Outline:
 
 
 def _state_of_backend(backend: Any) -> object:
-    """Describe a native tokenizer. Reading all of its vocabulary would take as long as a call of a small model.
-
-    Tokens are added beside the vocabulary, which can only be replaced as a whole. Its size and some tokens show that.
-    """
+    """Describe a native tokenizer. Reading all of its vocabulary would take as long as a call of a small model."""
     stages = backend.normalizer, backend.pre_tokenizer, backend.post_processor, backend.decoder
     model = backend.model
-    size = backend.get_vocab_size(False)
+    is_counted = _has_known_methods(type(model)) and _count_replacements(type(backend))
     options = [value for name in dir(model) if name[0] != "_" and not callable(value := getattr(model, name))]
     return (
         [None if stage is None else stage.__getstate__() for stage in stages],
         {number: token.__getstate__() for number, token in backend.get_added_tokens_decoder().items()},
         type(model),
         options,
-        size,
-        [model.id_to_token(number) for number in range(size - 1, -1, -max(1, size // _PROBES))],
+        backend.get_vocab_size(False),
+        _last_replacement if is_counted else model.__getstate__(),
     )
+
+
+@cache
+def _has_known_methods(kind: type) -> bool:
+    return _KNOWN_METHODS.issuperset(name for name in dir(kind) if name[0] != "_" and callable(getattr(kind, name)))
+
+
+@cache
+def _count_replacements(kind: Any) -> bool:
+    """Let all ways to replace a vocabulary renew `_last_replacement`. Return False if that is not possible.
+
+    Tokens are added beside the vocabulary, so nothing else changes it.
+    """
+    if not _has_known_methods(kind):
+        return False
+    try:
+        model, set_state = kind.model, kind.__setstate__
+        kind.model = property(model.__get__, _noting(model.__set__), doc=model.__doc__)
+        kind.train = _noting(kind.train)
+        kind.train_from_iterator = _noting(kind.train_from_iterator)
+        replace_state = _noting(set_state)
+
+        @wraps(set_state)
+        def restore(backend: Any, state: Any) -> None:
+            # Each copy begins as an empty tokenizer. The size shows that change.
+            (replace_state if backend.get_vocab_size(False) else set_state)(backend, state)
+
+        kind.__setstate__ = restore
+    except (AttributeError, TypeError):  # This version of the class is different, or immutable.
+        return False
+    return True
+
+
+def _noting(replace: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(replace)
+    def noting(*args: Any, **kwargs: Any) -> Any:
+        global _last_replacement  # Tokenizers can share a vocabulary.
+        try:
+            return replace(*args, **kwargs)
+        finally:
+            _last_replacement = object()
+
+    return noting

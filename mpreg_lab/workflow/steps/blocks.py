@@ -45,6 +45,9 @@ UNPACKS = " = …"
 STANDS_FOR = "<stands for>"
 """In the global variables that are made for one execution of a loop, the address of those of the notebook."""
 
+REFUSAL = "which cannot be sent to another step. Use it in a function"
+"""Ends the message of a step that needs a value which has stayed on its node."""
+
 _DETACHED = "<detached>"
 _LOCAL_TYPES = ("generator", "coroutine", "Match", "callable_iterator", "DirEntry", "ScandirIterator", "memoryview")
 _FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
@@ -73,9 +76,7 @@ class Missing:
 
     def refuse(self, what: str = "this variable") -> NoReturn:
         """Raise the error for a step that needs the value."""
-        raise TypeError(
-            f"{what} is a {self.kind}, which cannot be sent to another step. Use it in a function"
-        ) from None
+        raise TypeError(f"{what} is a {self.kind}, {REFUSAL}") from None
 
     def __getitem__(self, _: object) -> NoReturn:  # Loops call it too.
         self.refuse()

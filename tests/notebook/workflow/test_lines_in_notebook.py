@@ -1,13 +1,16 @@
 """A line that needs the notebook takes only itself there, and one run shows all lines of its cell."""
 
+import asyncio
 import os
+import random
+import warnings
 
 import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import Run
 from mpreg_lab.cluster.local import running_clusters
-from mpreg_lab.errors import MagicError, NotationError, WorkflowError
+from mpreg_lab.errors import NotationError, WorkflowError
 from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from tests.notebook.magics import test_magics
@@ -180,14 +183,85 @@ def test_an_error_below_the_steps_is_raised_and_drawn(notebook):
     assert by_lines(notebook.user_ns["run"].record).status == "failed"
 
 
+UNFORESEEN = """
+import pathlib, re
+def boxed(n): return types.SimpleNamespace(n=n, lock=vars(threading)["Lock"]())
+def written(n, mode="w"):
+    with open("out.txt", mode) as file:
+        file.write(str(n))
+    return boxed(n)
+def logged(n):
+    with open("out.txt", "a") as file:
+        file.write(str(n))
+    return boxed(n)
+up, total, log = abs, 1, [0]
+pathlib.Path("out.txt").write_text("")
+random.seed(1)
+"""
+STAYING = [
+    "if square(2):\n    up = vars(re)['finditer']('a', 'aa')\nstore.save(len(list(up)))",
+    "for n in range(3):\n    total += square(n)\n    log.append(n)\n    up = vars(re)['finditer']('a', 'a' * n)\n"
+    "total *= 2\nstore.save((total, log[:], len(list(up))))",
+    "if square(2):\n    up = vars(re)['finditer']('a', 'aa')\nn = square(len(list(up)))\nstore.save(n)",
+    "a = square(random.random())\nb = boxed(random.random())\nc = square(random.random())\n"
+    "store.save((a, b.n, c, random.random()))",
+    "for n in [1]:\n    a, up = square(random.random()), vars(re)['finditer']('a', 'a')\n"
+    "store.save((a, next(up)[0], random.random()))",
+    "n = square(2)\nb = boxed(n)\nn = square(3)\nstore.save((b.n, n))",
+    "n = square(2)\nk = 1\nb = boxed(n + k)\nk = 2\nm = square(k)\nstore.save((b.n, k, m))",
+    "n = square(2)\nb = boxed(n + total)\ntotal = 5\nstore.save((b.n, total))",
+    "n = square(2)\nb = written(n)\nstore.save((b.n, pathlib.Path('out.txt').read_text()))",
+    "n = square(2)\nb = logged(n)\nstore.save((b.n, pathlib.Path('out.txt').read_text()))",
+    "n = square(2)\nb = written(n, 'a')\nstore.save((b.n, pathlib.Path('out.txt').read_text()))",
+    "out = []\nfor n in range(3):\n    out.append(boxed(n))\nstore.save([each.n for each in out])",
+    "b = boxed(1)\nc = boxed(square(b.n + 1))\nstore.save(c.n)",
+]
+
+
+@pytest.mark.parametrize("flags", ["--assign", ""])
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
-def test_the_notebook_does_not_go_on_with_the_old_value_of_a_variable_that_stayed_on_its_node(notebook):
-    run(notebook, "up = abs")
+def test_the_notebook_makes_a_value_that_it_needs_and_that_has_stayed_on_its_node(
+    notebook, flags, tmp_path, monkeypatch
+):
+    monkeypatch.chdir(tmp_path)
+    found, expected = {}, {}
+    for text in STAYING:
+        plain = {}
+        exec(f"{NOTEBOOK}\n{UNFORESEEN}\n{text}\ndb.close()", plain)
+        expected[text] = plain["store"].saved
+        run(notebook, f"{UNFORESEEN}\nstore.saved = []")
 
-    with pytest.raises(MagicError, match="not run line 4, because 'up'"):
-        execute(notebook, "if square(2):\n    up = vars(threading)['Lock']()\nstore.save(up)")
+        execute(notebook, text, flags)
 
-    assert run(notebook, "store.saved") == []
+        found[text] = notebook.user_ns["store"].saved
+    random.seed()
+    assert found == expected
+
+
+@pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
+def test_only_a_value_that_is_needed_makes_its_line_run_again(notebook):
+    run(notebook, "import re")
+    line = "it, m = vars(re)['finditer']('a', 'aa'), square(n)"
+
+    in_loop = execute(notebook, f"for n in range(2):\n    {line}\nstore.save(m)")
+    assigned = execute(notebook, f"pid = place(0)\n{line}\nstore.save(m)")
+
+    assert "once more" not in in_loop.stdout
+    assert "line 3 must run once more" in assigned.stdout
+    assert run(notebook, "store.saved, len(list(it)), pid != os.getpid()") == ([1, 1], 2, True)
+
+
+def test_each_rerun_says_that_it_leaves_out_the_lines_below_the_steps(notebook):
+    execute(notebook, "x = square(2)\nstore.save(x)")
+
+    with pytest.warns(UserWarning, match="does not repeat line 3"):
+        again = notebook.user_ns["run"].rerun()
+    with pytest.warns(UserWarning, match="does not repeat line 3"):
+        asyncio.run(again.rerun_async())
+
+    execute(notebook, "rows = store.load()\nx = square(rows[0])")
+    with warnings.catch_warnings(action="error"):
+        assert notebook.user_ns["run"].rerun()["x"] == 9
 
 
 def test_after_a_value_could_not_be_sent_the_last_run_has_all_lines(notebook):

@@ -174,6 +174,65 @@ classifier.tokenizer.backend_tokenizer.model = tokenizers.models.WordLevel({"?":
         assert fingerprint(classifier).digest != digest, line
 
 
+@pytest.mark.parametrize("is_known", [True, False])
+@pytest.mark.parametrize(
+    "change",
+    [
+        "core.model = other.model",
+        "core.__setstate__(other.__getstate__())",
+        "core.train_from_iterator(words, trainer)",
+        "core.train([path], trainer)",
+        "type(core)(core.model).train_from_iterator(words, trainer)",
+    ],
+)
+def test_one_other_word_in_a_large_vocabulary_is_a_change(change, is_known, tmp_path, monkeypatch):
+    transformers, tokenizers = pytest.importorskip("transformers"), pytest.importorskip("tokenizers")
+    if not is_known:
+        monkeypatch.setattr("mpreg_lab.values.adapters.transformers._has_known_methods", lambda _: False)
+    trainer = tokenizers.trainers.WordLevelTrainer(show_progress=False)
+
+    def trained(words):
+        core = tokenizers.Tokenizer(tokenizers.models.WordLevel(unk_token="w0000"))
+        core.pre_tokenizer = tokenizers.pre_tokenizers.Whitespace()
+        core.train_from_iterator(words, trainer)
+        return core
+
+    words = [f"w{number:04}" for number in range(1000)]
+    tokenizer = transformers.PreTrainedTokenizerFast(tokenizer_object=trained(words))
+    words[500] += "x"
+    (path := tmp_path / "words.txt").write_text(" ".join(words))
+    core, other = tokenizer.backend_tokenizer, trained(words)
+    snapshot = ObjectSnapshot(tokenizer)
+    assert copy.deepcopy(tokenizer).encode("w0500") == tokenizer.encode("w0500") == [500]
+    assert snapshot.matches(tokenizer)
+
+    exec(change, {"core": core, "other": other, "words": words, "trainer": trainer, "path": str(path)})
+
+    assert tokenizer.encode("w0500x") == [500]
+    assert not snapshot.matches(tokenizer)
+
+
+@on_linux
+def test_a_model_with_mapped_weights_can_be_resized_trained_and_saved(torch, tmp_path):
+    transformers = pytest.importorskip("transformers")
+    sizes = transformers.BertConfig(vocab_size=3000, hidden_size=128, num_hidden_layers=1, num_attention_heads=1)
+    original = transformers.BertForMaskedLM(sizes).eval()
+    payload = Payload(original)
+    assert payload.share()
+    mapped = payload.copy()
+    assert not mapped.get_input_embeddings().weight.untyped_storage().resizable()
+
+    for net in (mapped, original):
+        torch.manual_seed(0)
+        net.resize_token_embeddings(3010, mean_resizing=False)
+        tokens = torch.tensor([[1, 3005]])
+        net(tokens, labels=tokens).loss.backward()
+        torch.optim.AdamW(net.parameters()).step()
+        net.share_memory().save_pretrained(tmp_path)
+
+    torch.testing.assert_close(mapped.state_dict(), original.state_dict())
+
+
 def test_the_first_encoding_changes_a_model_only_if_it_ends_the_training_mode_of_a_layer(classifier, tmp_path):
     library = pytest.importorskip("sentence_transformers")
     classifier.model.bert.save_pretrained(tmp_path)
