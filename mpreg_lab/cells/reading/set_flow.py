@@ -23,14 +23,15 @@ _NEW_SETS = ("set", "frozenset")
 _MAKE_SETS = (*_NEW_SETS, "union", "intersection", "difference", "symmetric_difference")
 _IGNORE_ORDER = (
     *_MAKE_SETS,
-    *("len", "sorted", "min", "max", "any", "all", "bool", "isinstance", "type", "isin", "append", "get", "setdefault"),
-    *("issubset", "issuperset", "isdisjoint", "update", "add", "copy", "deepcopy", "intersection_update"),
-    "difference_update",
+    *("len", "sorted", "min", "max", "any", "all", "bool", "isinstance", "type", "isin", "drop"),
+    *("issubset", "issuperset", "isdisjoint", "update", "intersection_update", "difference_update"),
 )
+_KEEP_ARGUMENTS = ("append", "appendleft", "insert", "add", "get", "setdefault", "copy", "deepcopy", "dump", "dumps")
+"""These do not iterate over a set. A list that they receive keeps its order."""
 _NO_POSITIONS = (
     *("sum", "fsum", "mean", "median", "prod", "min", "max", "dict", "fromkeys", "Counter", "defaultdict", "id"),
     *("print", "pprint", "display", "repr", "str", "format", "debug", "info", "warning", "error", "hasattr"),
-    *("sorted", "remove", "discard", "insert", "subgraph", "drop", "difference"),
+    *("sorted", "remove", "discard", "subgraph", "difference"),
 )
 """These see the order of a set, but their results have no position for each member."""
 _KEEP_POSITIONS = ("append", "appendleft", "extend", "insert", "write", "writerow")
@@ -118,7 +119,8 @@ class SetFlow:
                 self._is_outdated = False
                 self._propagate()
             self._uses = []
-            for node, has_positions in ordered_expressions(self._nodes, self._definitions):
+            records = {name_of(node.func) for node in self._nodes if isinstance(node, ast.Call) and self._fields(node)}
+            for node, has_positions in ordered_expressions(self._nodes, {*self._definitions, *records}):
                 if origins := frozenset(origin for origin, depth in self.sets_of(node) if depth == 0):
                     function = getattr(self._owners[node], "name", "<lambda>") if node in self._owners else ""
                     self._uses.append(OrderedUse(node, origins, has_positions, function))
@@ -179,10 +181,16 @@ class SetFlow:
             self._note(_PART, f"{keyword.arg}=", self.sets_of(keyword.value))
             if name not in self._definitions:  # It can be a field of a dataclass, or a key.
                 self._note(_PART, keyword.arg or "**", self.sets_of(keyword.value))
+        for field, argument in zip(self._fields(call), call.args, strict=False):
+            self._note(_PART, field, self.sets_of(argument))
         for definition in self._definitions.get(name, ()):
             for parameter, argument in zip(_parameters(definition), call.args, strict=False):
                 self._note(definition, parameter, self.sets_of(argument))
-        if isinstance(call.func, ast.Attribute) and name in ("append", "add", "setdefault") and call.args:
+        if (
+            isinstance(call.func, ast.Attribute)
+            and name in ("append", "appendleft", "insert", "add", "setdefault")
+            and call.args
+        ):
             self._bind(call.func.value, _shifted(self.sets_of(call.args[-1]), 1))
         if name in _APPLIES and call.args:
             function, *others = call.args
@@ -191,6 +199,12 @@ class SetFlow:
                 for parameter in _parameters(definition)[:1]:
                     scope = definition if definition in self._locals else self._owners.get(definition)
                     self._note(scope, parameter, items)
+
+    def _fields(self, call: ast.Call) -> tuple[str, ...]:
+        """Return the fields that a call fills, if it makes a dataclass or a named tuple. Their code has no source."""
+        kind = self._namespace.get(call.func.id) if isinstance(call.func, ast.Name) else None
+        is_record = issubclass(type(kind), type) and name_of(call.func) not in self._definitions
+        return getattr(kind, "__match_args__", ()) if is_record else ()
 
     def _applied(self, function: ast.expr) -> list[Definition]:
         return [function] if isinstance(function, ast.Lambda) else self._definitions.get(name_of(function), [])
@@ -268,6 +282,8 @@ class SetFlow:
             made = self._results(self._definitions[name])
             is_class = any(getattr(each, "name", "") == "__init__" for each in self._definitions[name])
             return made | _shifted(given, 1) if is_class else made
+        if self._fields(call):
+            return _shifted(given, 1)
         if name in _MAKE_SETS:
             is_new = isinstance(call.func, ast.Name) or any(depth == 0 for _, depth in given)
             return self._new(call, given) if is_new else given  # An index of pandas has `union` too.
@@ -304,27 +320,53 @@ def ordered_expressions(nodes: Iterable[ast.AST], followed: Collection[str] = ()
     harmless: set[ast.AST] = set()
     keyed: set[ast.AST] = set()
     for node in nodes:
+        if node in harmless:
+            continue
         match node:
-            case ast.SetComp(_, levels):
-                harmless.update(levels)
+            case ast.SetComp(_, parts) | ast.Set(parts):
+                harmless.update(part for part in parts if isinstance(part, ast.comprehension | ast.Starred))
             case ast.DictComp(generators=levels):
                 keyed.update(levels)
-            case ast.comprehension() if node not in harmless:
+            case ast.comprehension():
                 yield node.iter, node not in keyed
             case ast.For():
                 yield node.iter, _fills_sequence(node)
             case ast.FormattedValue(value) | ast.Call(ast.Attribute(value, "pop")):
                 yield value, False
             case ast.Starred(value) | ast.YieldFrom(value) | ast.Assign([ast.Tuple() | ast.List()], value):
-                yield value, True
+                yield value, node not in keyed
             case ast.Call(function, arguments) if name_of(function) not in followed:
-                levels = [level for each in arguments for level in getattr(each, "generators", ())]
-                if _ignores_order(node):
-                    harmless.update(levels)
+                if name_of(function) in _KEEP_ARGUMENTS:
                     continue
-                has_positions = name_of(function) not in _NO_POSITIONS
-                keyed.update(() if has_positions else levels)
+                sequences = [part for argument in _consumed_by(node) for part in _iterations_in(argument)]
+                if _ignores_order(node):
+                    harmless.update(sequences)
+                    continue
+                has_positions = name_of(function) not in _NO_POSITIONS and node not in keyed
+                keyed.update(() if has_positions else sequences)
                 yield from ((argument, has_positions) for argument in arguments)
+
+
+def _consumed_by(call: ast.Call) -> list[ast.expr]:
+    """Return the arguments whose positions are gone, if a call is one of `_IGNORE_ORDER` or `_NO_POSITIONS`."""
+    keywords = {keyword.arg: keyword.value for keyword in call.keywords}
+    match name_of(call.func):
+        case "drop":
+            return [*call.args, *keywords.values()]
+        case "isin":  # The result of `np.isin(items, allowed)` has a position for each item.
+            return call.args[-1:]
+    keeps_rows = "axis" in keywords and getattr(keywords["axis"], "value", None) != 0
+    return [] if keeps_rows else call.args
+
+
+def _iterations_in(sequence: ast.expr) -> list[ast.AST]:
+    """Return the nodes that give an expression its order, as the call does in `list(shops)`."""
+    match sequence:
+        case ast.Call(ast.Name("list" | "tuple"), [inner]):
+            return [sequence, *_iterations_in(inner)]
+        case ast.List(items) | ast.Tuple(items):
+            return [item for item in items if isinstance(item, ast.Starred)]
+    return list(getattr(sequence, "generators", ()))
 
 
 def _fills_sequence(loop: ast.For) -> bool:

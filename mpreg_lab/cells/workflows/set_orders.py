@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import ast
 from collections import Counter
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from types import BuiltinFunctionType, FunctionType
 from typing import Any
 
@@ -59,6 +59,7 @@ class SetOrders:
         if not any(sets for _, sets in found) and not reach.makes_sets and not may_make_sets(nodes):
             return
 
+        self._methods = {function.__name__ for function in reach.functions}
         sets = {name: value for name, value in values.items() if type(value) in (set, frozenset) and loses_order(value)}
         replaced = {node for number, group in enumerate(groups) for node in self._list_members(number, group, sets)}
         flow = SetFlow(nodes, variables, replaced=replaced)
@@ -76,7 +77,7 @@ class SetOrders:
         for name, value in sets.items():
             if not any(name in each.inputs for each in group) or any(_needs_set(each, name) for each in group):
                 continue
-            iteration = _Iteration(self._variables)
+            iteration = _Iteration(self._variables, self._methods)
             if iteration.is_all(name, [each.node for each in group]) and iteration.uses_order:
                 # A dict has that order too, and finds a member as quickly as a set.
                 members = dict.fromkeys(value) if iteration.tests_membership else list(value)
@@ -122,13 +123,17 @@ class SetOrders:
 class _Iteration:
     """Finds out whether code, and the functions to which it passes a variable, only iterate over that.
 
+    Args:
+        methods: The names of the user's functions. Their own `filter` or `extend` may need a set.
+
     Attributes:
         uses_order: Whether the order matters to any of it.
         tests_membership: Whether any of it has the variable after `in`.
     """
 
-    def __init__(self, variables: Mapping[str, Any]) -> None:
+    def __init__(self, variables: Mapping[str, Any], methods: Collection[str]) -> None:
         self._variables = variables
+        self._methods = methods
         self._followed: set[tuple[FunctionType, str]] = set()
         self.uses_order = False
         self.tests_membership = False
@@ -163,6 +168,9 @@ class _Iteration:
             case ast.Call(function) if node is not function:
                 if (own := _own(function, variables)) is not None:
                     return self._only_iterates_in(own, parent, node)
+                is_method = isinstance(function, ast.Attribute) and not isinstance(function.value, ast.Constant)
+                if is_method and name_of(function) in self._methods:
+                    return False
                 return _is_of_library(function, variables) and name_of(function) in _ONLY_ITERATE
         return False
 

@@ -22,9 +22,14 @@ _KEEP_ALL = (OrderedDict, deque, set, frozenset, bytearray, SimpleNamespace, Bas
 
 
 def may_drop_attributes(kind: type) -> bool:
-    """Whether a class of the user inherits a way of pickling that does not look at all attributes of an object."""
+    """Whether a class inherits a way of pickling that does not look at all attributes of an object.
+
+    Of the classes of libraries, only tables count, such as a GeoDataFrame: users set attributes on these.
+    """
     base = _pickling_base(kind)
-    if base is None or base is kind or base in _KEEP_ALL or is_library(module_of(kind)):
+    if base is None or base is kind or base in _KEEP_ALL:
+        return False
+    if is_library(module_of(kind)) and not _extends_table(kind, base):
         return False
     if issubclass(kind, Struct) and not kind.__dictoffset__:
         return False  # Its base knows the fields.
@@ -47,6 +52,10 @@ def is_unknown_to_base(kind: type, name: str) -> bool:
             if any(_sets(code, name) for member in members.values() for code in _codes(member)):
                 return False
     return True
+
+
+def _extends_table(kind: type, base: type) -> bool:
+    return module_of(base) == "pandas.core.generic" and module_of(kind).partition(".")[0] != "pandas"
 
 
 def _pickling_base(kind: type, skip: int = 0) -> type | None:

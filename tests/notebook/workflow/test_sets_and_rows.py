@@ -12,8 +12,8 @@ from mpreg_lab.notebook.settings import reset
 from mpreg_lab.values.comparing import sharing
 
 NOTEBOOK = """
-import functools, operator
-import joblib, pandas as pd
+import collections, dataclasses, functools, operator, pickle
+import joblib, numpy as np, pandas as pd
 import mpreg_lab
 from mpreg_lab import Step, Workflow
 cluster = mpreg_lab.LocalCluster(2, processes=True, slots=1)
@@ -43,6 +43,15 @@ class Chain:
     def size(self, _): return len(self.members)
 class Caller(Chain):
     def __call__(self, _): return self.totals(0)
+class Directory:
+    def filter(self, wanted): return sorted(load() & wanted)
+directory = Directory()
+Area = dataclasses.make_dataclass("Area", ["name", "outlets"])
+Pair = collections.namedtuple("Pair", "name branches")
+def appended(members):
+    rows = []
+    rows.append([revenue(member) for member in members])
+    return rows[0]
 def tag(tags): return len(operator.iadd(tags, ["vip"]))
 def customers(n=3): return pd.DataFrame({"spent": range(n), "tags": [[k] for k in range(n)]})
 """
@@ -86,6 +95,8 @@ def notebook(shell):
     [
         "totals = [revenue(shop) for shop in shops]\npairs = dict(zip(shops, totals))",
         "totals = revenues(shops)\npairs = {shop: total for shop, total in zip(shops, totals)}",
+        "totals = appended(shops)\npairs = dict(zip(shops, totals))",
+        "totals = np.max([[0, revenue(s)] for s in shops], axis=1).tolist()\npairs = dict(zip(shops, totals))",
         "totals = revenues(members=shops)\npairs = dict(zip([*shops], totals))",
         "totals, pairs = [], {}\nfor shop in shops:\n    pairs[shop] = revenue(shop)\n    totals += [pairs[shop]]",
         "totals = [revenue(s) for s in shops]\npairs = {s: totals[n] for n, s in enumerate(shops) if s in shops}",
@@ -97,6 +108,12 @@ def test_steps_iterate_over_a_set_of_the_notebook_in_its_order(notebook, cell):
 
     assert notebook.ev("type(shops) is set and totals == revenues(shops)")
     assert notebook.ev("pairs == {shop: revenue(shop) for shop in shops}")
+
+
+def test_an_own_method_with_the_name_of_one_that_iterates_gets_the_set(notebook):
+    assert said(notebook, WORKFLOW + "found = directory.filter(closed)") == []
+
+    assert notebook.ev("found") == ["shop 1", "shop 2"]
 
 
 def test_a_loop_over_a_set_stays_parallel(notebook):
@@ -114,6 +131,11 @@ def test_a_loop_over_a_set_stays_parallel(notebook):
         ),
         (WORKFLOW + "shops.add('shop 20')\ntotals = list(map(revenue, shops))", "line 3 uses"),
         (WORKFLOW + "totals = revenues(chains['north'])", "revenues() uses the order of the set 'members'"),
+        (WORKFLOW + "totals = appended(chains['north'])", "appended() uses"),
+        (WORKFLOW + "made = load()\nknown = np.isin(list(made), ['shop 1'])", "line 3 uses"),
+        (WORKFLOW + "made = load()\nt = customers(12)\nt.insert(0, 'a', [revenue(s) for s in made])", "line 4 uses"),
+        (WORKFLOW + "area = Area('north', load())\ntotals = revenues(area.outlets)", "revenues() uses"),
+        (WORKFLOW + "name, members = Pair('north', load())\ntotals = revenues(members)", "revenues() uses"),
         (WORKFLOW + "totals = of_global(0)", "of_global() uses the order of the set 'shops'"),
         (
             WORKFLOW + "totals = [revenue(s) for s in shops - closed]\npairs = dict(zip(shops - closed, totals))",
@@ -151,6 +173,10 @@ def test_any_other_use_of_the_order_of_a_copy_gets_one_warning(notebook, cell, s
         WORKFLOW + "made = load()\ntotals = [revenue(shop) for shop in sorted(made)]\nboth = made & shops",
         WORKFLOW + "made = load()\npairs = {shop: revenue(shop) for shop in made}\nn = sum(len(s) for s in made)",
         WORKFLOW + "totals = [revenue(shop) for shop in chains['north']]\nwords = unique('a b')",
+        WORKFLOW + "made = load()\nnames = sorted(list(made)), sorted([*made], key=revenue)\nboth = {*made, *shops}",
+        WORKFLOW + "made = load()\nt = customers()\nn = t.spent.isin(list(made)).sum()",
+        WORKFLOW + "made = load()\nt = customers().drop(columns=list(made), errors='ignore')",
+        WORKFLOW + "made = load()\narea = Area('north', made)\npair = Pair('north', made)\ndata = pickle.dumps(made)",
         WORKFLOW + "n = len(shops)\nshop = first(['a', 'b'])",
         "list(cluster.map(revenue, shops)), list(cluster.map(is_known, ['a'])), list(cluster.map(unique, ['a b']));",
         "list(cluster.map(in_order, [shops])), list(cluster.map(count, [shops]));",

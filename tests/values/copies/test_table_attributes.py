@@ -83,6 +83,15 @@ def test_the_code_in_an_attribute_is_found(make):
     assert only_references(with_attributes(make(), scale=scale)).references == (scale,)
 
 
+def test_the_table_of_another_library_keeps_its_attributes(monkeypatch):
+    kind = type("Survey", (pd.DataFrame,), {"__module__": np.__name__})
+    monkeypatch.setattr(np, "Survey", kind, raising=False)
+    table = with_attributes(kind({"x": [1, 2]}), unit="mm")
+
+    assert [(type(way(table)), way(table).unit) for way in WAYS] == [(kind, "mm")] * len(WAYS)
+    assert fingerprint(sent(table)).digest == fingerprint(table).digest != fingerprint(kind({"x": [1, 2]})).digest
+
+
 def test_what_pandas_keeps_in_a_table_that_was_read_is_no_attribute():
     table = pd.DataFrame({"city": ["a", "b"], "day": pd.to_datetime(["2020-01-01", "2020-01-02"])})
     values = table, table["city"], table["day"], table[table["city"] == "a"]
