@@ -169,6 +169,12 @@ class AutomaticSize:
         with self._lock:
             self._grow(self._size_for(calls, n_jobs, has_surplus=False).nodes)
 
+    def follow_user(self, *, has_scaled: bool) -> None:
+        """Take note that the user has added a node, or has chosen the size of the cluster."""
+        if (cluster := self._cluster()) is not None:
+            with release_slot(), self._lock:
+                self._follow_user(cluster, has_scaled=has_scaled)
+
     def _size_for(self, calls: int | None, n_jobs: int | None, *, has_surplus: bool) -> Size:
         cluster = self._cluster()
         assert cluster is not None
@@ -216,15 +222,18 @@ class AutomaticSize:
         with self._lock, suppress(MpregError):
             self._grow(nodes)
 
-    def _follow_user(self, cluster: LocalCluster) -> None:
+    def _follow_user(self, cluster: LocalCluster, *, has_scaled: bool = False) -> None:
         nodes = len(cluster._launcher.handles)
-        if nodes != self._nodes:
-            self._nodes = self.full_size = nodes
-            self._machine = self._machine._replace(processors=nodes)
+        added = nodes - self._nodes
+        if added or has_scaled:
+            # A node with a name comes on top of those that wide work would get, whether or not they have started.
+            self.full_size = nodes if has_scaled or added < 0 else max(nodes, min(self.full_size + added, MAX_NODES))
+            self._nodes = nodes
+            self._machine = self._machine._replace(processors=self.full_size)
 
     def _scale(self, cluster: LocalCluster, nodes: int) -> None:
         try:
-            cluster.scale(nodes)
+            cluster._resize(nodes)
         finally:
             self._nodes = len(cluster._launcher.handles)
 

@@ -69,6 +69,8 @@ class _Size(Protocol):
 
     def fit(self, calls: int | None, n_jobs: int | None, *, is_async: bool) -> int | None: ...
 
+    def follow_user(self, *, has_scaled: bool) -> None: ...
+
 
 class BaseCluster(Verbs):
     """A cluster that this process has launched or is connected to, with a client of its entry node.

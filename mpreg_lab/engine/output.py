@@ -233,9 +233,10 @@ class Printed:
         self._length += len(text)
 
     def _marked_text(self) -> str:
-        if self._screen is not None:
-            *lines, last = self._screen.with_returns.split("\n")
-            parts, errors = [*(f"{line}\n" for line in lines), last], self._screen.error_rows
+        screen = self._screen  # `news` reads it while the step may end on another thread.
+        if screen is not None:
+            *lines, last = screen.with_returns.split("\n")
+            parts, errors = [*(f"{line}\n" for line in lines), last], screen.error_rows
         else:
             parts, errors = self._parts, self._errors
         if not errors:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import terminal
@@ -46,16 +46,18 @@ class Deletions:
         gone = {address for name, address in addresses.items() if self._variables.get(name) is None}
         if cells is None or not gone:
             return
-        used = {id(value) for name, value in self._variables.copy().items() if not OUTPUT_NAME.fullmatch(name)}
-        runs = [run for run in list(cells._cells) if run.done and id(run) not in used]
-        _free(runs, gone - used, used)
+        values = {id(value): value for name, value in self._variables.copy().items() if not OUTPUT_NAME.fullmatch(name)}
+        runs = [run for run in list(cells._cells) if run.done and id(run) not in values]
+        _free(runs, gone, values.values())
 
 
-def _free(runs: Collection[Run], gone: Collection[int], used: Collection[int]) -> None:
-    """Free the objects with some addresses in runs. Say so if much stays."""
-    from mpreg_lab.client.runs.unused_values import UnusedValues
+def _free(runs: Collection[Run], gone: Collection[int], variables: Iterable[object]) -> None:
+    """Free the objects with some addresses in runs, unless the values of variables have them. Say so if much stays."""
+    from mpreg_lab.client.runs.unused_values import UnusedValues, with_parts
 
-    deleted = UnusedValues(lambda value: id(value) in gone)
+    # After `for table in tables`, `del table` frees nothing, and the run must keep the list of the notebook.
+    used = {id(part) for value in variables for part in with_parts(value)}
+    deleted = UnusedValues(lambda value: id(value) in gone and id(value) not in used)
     # While a variable has held a run, the values that were deleted have stayed in it.
     of_deleted_runs = UnusedValues(lambda value: id(value) not in used)
     for run in runs:

@@ -45,15 +45,17 @@ class LiveOutput:
                 earlier, of_attempt = self._shown[position]
                 if earlier == text or of_attempt == attempt:  # A bar that is drawn again waits for the end.
                     continue
-            self._shown[position : position + 1] = [(text, attempt)]
+            self._shown[position:] = [(text, attempt)]  # A second attempt shows all lines from the first that differs.
             new.append(line)
         if new:
             self._write("".join(new))
             if (stream := terminal.stdout()) is not None:
                 stream.flush()
 
-    def show_rest(self, printed: str) -> None:
+    def show_rest(self, printed: str, attempt: int) -> None:
         """Show all that is missing of the final output."""
+        if any(of_attempt != attempt for _, of_attempt in self._shown):
+            self.show_lines(printed, attempt)
         lines = _complete_lines(printed)[: len(self._shown)]
         pairs = zip(lines, self._shown, strict=False)
         changed = [line for line, (earlier, _) in pairs if _text_of(line) != earlier]

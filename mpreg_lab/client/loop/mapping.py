@@ -253,8 +253,10 @@ class MapLoop:
                     # With a buffer, each result that is used makes room for one more item.
                     most = min(keys.stop - key, _LOADED_AT_ONCE if reader.unread is None else 1)
                     if printed := run.table.printed:
-                        if key in printed:
-                            (self._write if live is None else live.show_rest)(printed[key])
+                        if key in printed and live is not None:
+                            live.show_rest(printed[key], run.table.attempts[key])
+                        elif key in printed:
+                            self._write(printed[key])
                         most = self._count_before_output(printed, range(key, key + most))
                     self.arrived += reversed(runs.take_range(run, range(key, key + most)))
                     if self._files is not None:
@@ -308,11 +310,12 @@ class MapLoop:
         def wait(timeout_s: float | None) -> bool:
             end_s = math.inf if timeout_s is None else runtime.monotonic() + timeout_s
             rest_s = MOMENT_S + EVERY_S  # The progress line comes first.
-            while not self.progress.wait(step, step.ended, max(0.0, min(rest_s, end_s - runtime.monotonic()))):
-                if runtime.monotonic() >= end_s:
-                    return False
-                live.show_lines(run.table.printed.get(key, ""), run.table.attempts[key])
-                rest_s = EVERY_S
+            with release_slot():  # A step that took it back between the short waits would queue behind its own items.
+                while not self.progress.wait(step, step.ended, max(0.0, min(rest_s, end_s - runtime.monotonic()))):
+                    if runtime.monotonic() >= end_s:
+                        return False
+                    live.show_lines(run.table.printed.get(key, ""), run.table.attempts[key])
+                    rest_s = EVERY_S
             return True
 
         began_s = runtime.monotonic()
@@ -322,14 +325,14 @@ class MapLoop:
                 self._reader.end_pause()
             has_ended = wait(limits.left_s())
         except KeyboardInterrupt:
-            live.show_rest(run.table.printed.get(key, ""))
+            live.show_rest(run.table.printed.get(key, ""), run.table.attempts[key])
             raise
         if not has_ended:
             error = TimeoutError(MAP_TIMEOUT)
             if note := running_note([run]):
                 error.add_note(note)
             self.cancel_and_wait()
-            live.show_rest(run.table.printed.get(key, ""))
+            live.show_rest(run.table.printed.get(key, ""), run.table.attempts[key])
             raise error
         limits.longest_wait_s = max(limits.longest_wait_s, runtime.monotonic() - began_s)
         return live if live.has_begun else None

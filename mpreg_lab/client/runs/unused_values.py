@@ -84,7 +84,7 @@ class UnusedValues:
     def _free_results(self, run: Run) -> None:
         arrived = run._arrived
         for name, value in arrived.values.copy().items():
-            if not any(map(self._is_unused, _with_parts(value))) or estimated_bytes(value) < LARGE_BYTES:
+            if not any(map(self._is_worth_moving, with_parts(value))):
                 continue
             group = None if name in arrived.payloads else run.record.group(name)
             if group is None:
@@ -97,10 +97,13 @@ class UnusedValues:
                 payloads = {step: self._on_disk(item) for step, item in zip(steps, items, strict=True)}
                 arrived.replace_list(name, {step: each for step, each in payloads.items() if each is not None})
 
+    def _is_worth_moving(self, value: object) -> bool:
+        return self._is_unused(value) and estimated_bytes(value) >= LARGE_BYTES
+
     def _mapped_copy(self, value: Any) -> Any:
         """Return what takes the place of an argument. That is the argument itself, unless it can be mapped."""
         if id(value) not in self._mapped:
-            if not self._is_unused(value) or estimated_bytes(value) < LARGE_BYTES:
+            if not self._is_worth_moving(value):
                 return value
             payload = self._on_disk(value, only_arrays=True)
             self._mapped[id(value)] = value if payload is None else payload.copy()
@@ -134,8 +137,9 @@ def _has_own_variables(function: FunctionType) -> bool:
     return "_oh" not in variables and variables is not getattr(module, "__dict__", None)
 
 
-def _with_parts(value: Any) -> Iterator[object]:
+def with_parts(value: Any) -> Iterator[object]:
+    """Return a value, and its items if it is a short container."""
     parts: Iterable[object] = ()
     if type(value) in (tuple, list, dict) and len(value) <= _MOST_PARTS:
-        parts = value.values() if type(value) is dict else value
+        parts = tuple(value.values() if type(value) is dict else value)
     return chain((value,), parts)

@@ -125,7 +125,7 @@ def shown_of(*attempts):
             printed.write(text)
             output.show_lines(printed.news()[0], attempt)
     early = "".join(written)
-    output.show_rest(printed.take())
+    output.show_rest(printed.take(), len(attempts))
     return early, "".join(written)[len(early) :]
 
 
