@@ -111,6 +111,7 @@ class _Pool:
         load_s: The processor time that a further copy would take.
         is_compared: Whether steps read each new copy, to find their changes. That counts in `load_s`.
         misses: How many copies in a row had been modified, or took longer to compare than to load.
+        loads: How many copies are being loaded. With its imports, a model takes longer than `KEPT_S`.
     """
 
     used_s: float
@@ -118,10 +119,11 @@ class _Pool:
     load_s: float = 0.0
     is_compared: bool = False
     misses: int = 0
+    loads: int = 0
 
     @property
     def is_used(self) -> bool:
-        return any(copy.users and not copy.is_free for copy in self.copies)
+        return self.loads > 0 or any(copy.users and not copy.is_free for copy in self.copies)
 
 
 _lock = runtime.Lock()
@@ -217,11 +219,22 @@ def take_copy(token: bytes | None, load: Callable[[], Copy]) -> Copy:
     pool = None if token is None else _pool_of(token)
     copy = None if pool is None else _unchanged_copy(pool)
     if copy is None:
-        copy, load_s = loaded(load)
-        if pool is not None:
-            _keep(pool, copy, load_s)
+        copy = loaded(load)[0] if pool is None else _load_into(pool, load)
     if (restored := restored_generators.get()) is not None:
         restored += copy.generators
+    return copy
+
+
+def _load_into(pool: _Pool, load: Callable[[], Copy]) -> Copy:
+    with _lock:
+        pool.loads += 1
+    try:
+        copy, load_s = loaded(load)
+        _keep(pool, copy, load_s)
+    finally:
+        with _lock:
+            pool.loads -= 1
+            pool.used_s = runtime.monotonic()
     return copy
 
 
