@@ -27,6 +27,7 @@ from mpreg_lab.client.runs.stuck import running_note
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
+from mpreg_lab.step_context import release_slot
 from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.public import public_dir
