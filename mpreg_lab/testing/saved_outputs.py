@@ -42,6 +42,8 @@ PATTERNS = {
     r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
     r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
     r"  --graph +Show the lines of the cell(?s:.*?)the cell fails\n": "",
+    # The place of a warning. The release decides whether its line is a step, or runs in the notebook.
+    r"<(?:cell|workflow) [0-9a-f]{8}>(?=:\d+: )": "<workflow>",
     # Which node gets a step depends on which one was free.
     r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",

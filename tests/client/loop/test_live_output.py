@@ -92,6 +92,7 @@ def test_stop_and_timeouts_keep_all_that_the_item_has_printed(cluster, functions
         (TimeoutError, cluster.options(timeout=2), {}, lambda: None),
     ]
     for error, executor, options, then in ways:
+        cluster.submit(abs, 0).result()  # The last cancellation has restarted the node, which must not use up the time.
         with redirect_stdout(Screen("epoch 0", then)) as out, pytest.raises(error):
             list(executor.map(functions["train"], [0], [str(gate)], **options))
 
