@@ -15,7 +15,7 @@ from nbformat.v4 import new_code_cell, new_notebook
 from mpreg_lab import DaskCluster
 from tests.docs.pages import ROOT, blocks
 
-STEPS, WORKFLOW, DATA, JOB, _, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
+STEPS, WORKFLOW, DATA, JOB, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python", "language": "python"}}
 
 

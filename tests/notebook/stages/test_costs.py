@@ -1,4 +1,4 @@
-"""How often the stages of a loop read and move its values. `docs/internals/data-movement.md` has the same counts."""
+"""How often the stages of a loop read and move its values."""
 
 import cProfile
 import os

@@ -1,4 +1,4 @@
-"""A line that replaces a value owns it. `docs/internals/data-movement.md` has the counts of these tests."""
+"""A line that replaces a value owns it."""
 
 import os
 from collections import Counter

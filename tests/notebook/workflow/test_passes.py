@@ -1,4 +1,4 @@
-"""How often a cell takes a value apart and rebuilds it. `docs/internals/data-movement.md` has these counts."""
+"""How often a cell takes a value apart and rebuilds it."""
 
 import os
 from collections import Counter
