@@ -13,6 +13,8 @@ CELLS = nbformat.read(NOTEBOOK, 4).cells
 WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
+README = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
+START, FIRST, CLUSTER, _, _, LOAD, _, SWEEP, LOOP, SLOW = README
 UNTIL_PREPARED = """
 import asyncio, sys
 from mpreg_lab.cluster.templates import is_template_importing
@@ -30,8 +32,7 @@ def start_like_a_reader(lab: Lab, imports: int) -> None:
 
 
 def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
-    start, cell, *_ = blocks(ROOT / "README.md")
-    lab.open("readme.ipynb", notebook_of([start.text, cell.text]))
+    lab.open("readme.ipynb", notebook_of([START, FIRST]))
     start_like_a_reader(lab, 0)
     view = lab.output(1).locator(".mpreg-run")
 
@@ -48,9 +49,17 @@ def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["0.938", "0.969", "0.981"])
 
 
+def test_the_load_test_of_the_readme_marks_the_killed_node(lab: Lab):
+    lab.open("readme_load.ipynb", notebook_of(["%load_ext mpreg_lab", CLUSTER, LOAD]))
+    assert lab.run_all()
+    view = lab.output(2).locator(".mpreg-load-test")
+
+    expect(view.get_by_alt_text(re.compile("^Requests over time, with b killed"))).to_be_visible()
+    lab.screenshot("readme_load", view)
+
+
 def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
-    cells = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
-    lab.open("readme_sweep.ipynb", notebook_of(cells[:3]))
+    lab.open("readme_sweep.ipynb", notebook_of([START, FIRST, SWEEP]))
     assert lab.run_all()
     view = lab.output(2).locator(".mpreg-run")
 
@@ -67,8 +76,7 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
 
 
 def test_the_loop_of_the_readme_has_two_stages(lab: Lab):
-    start, first, _, loop, *_ = (block.text for block in blocks(ROOT / "README.md") if block.language == "python")
-    lab.open("readme_stages.ipynb", notebook_of([start, first, loop]))
+    lab.open("readme_stages.ipynb", notebook_of([START, FIRST, LOOP]))
     assert lab.run_all()
     view = lab.output(2).locator(".mpreg-run")
 
@@ -78,9 +86,7 @@ def test_the_loop_of_the_readme_has_two_stages(lab: Lab):
 
 
 def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):
-    start, *others = (block.text for block in blocks(ROOT / "README.md"))
-    cell = next(text for text in others if text.startswith("%%mpreg_parallel"))
-    lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{start}", others[0], cell]))
+    lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{START}", FIRST, SLOW]))
 
     for index in range(3):
         assert lab.run_cell(index)

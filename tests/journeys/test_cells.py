@@ -11,7 +11,7 @@ from jupyter_client.manager import run_kernel
 from tests.docs.pages import ROOT, blocks
 
 CELLS = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
-START, FIRST, SWEEP, STAGES, SLOW, CLUSTER, ROUTED, _ = CELLS
+START, FIRST, CLUSTER, ROUTED, _, LOAD, STOP, SWEEP, STAGES, SLOW = CELLS
 
 
 class Notebook:
@@ -56,7 +56,7 @@ def notebook(environment_of_user, tmp_path_factory):
         for cell in (START, FIRST):
             opened.run(cell)
             opened.run_plainly(cell)
-        opened.run("import os, mpreg_lab\n[cluster] = mpreg_lab.running_clusters()\nfirst_run = run")
+        opened.run("import os, mpreg_lab\n[automatic] = mpreg_lab.running_clusters()\nfirst_run = run")
         yield opened
 
 
@@ -64,7 +64,17 @@ def test_the_first_workflow_starts_processes_and_has_a_step_for_each_score(noteb
     assert notebook.value("float(first_run['best'])") == notebook.plain["best"]
     assert round(notebook.plain["best"], 2) == 0.98
     assert notebook.value("len(first_run.frame('scores'))") == 3
-    assert notebook.value("cluster.submit(os.getpid).result()") != notebook.value("os.getpid()")
+    assert notebook.value("automatic.submit(os.getpid).result()") != notebook.value("os.getpid()")
+
+
+def test_a_cluster_routes_by_resource_and_answers_all_requests_while_a_node_is_killed(notebook):
+    for cell in (CLUSTER, ROUTED, LOAD, STOP):
+        notebook.run(cell)
+
+    assert notebook.value("mpreg_lab.running_clusters()[-1] is automatic")
+    assert notebook.value("[run['forecast'], run.frame().loc['sales', 'node']]") == [6, "reader"]
+    assert notebook.value("test.faults[0].text") == "b killed"
+    assert notebook.value("test.frame()[['calls', 'errors']].sum().tolist()") == [180, 0]
 
 
 def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
@@ -76,15 +86,15 @@ def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
     pictures = re.findall(r'alt="([^"]*)"', "".join(notebook.shown("text/html")))
     assert any(text.startswith("Dependency graph") for text in pictures), pictures
     assert any("gamma" in text for text in pictures), pictures
-    found = notebook.value("[folds.tolist() for folds in cluster.runs[-1]['grid']]")
+    found = notebook.value("[folds.tolist() for folds in automatic.runs[-1]['grid']]")
     assert found == [folds.tolist() for folds in notebook.plain["grid"]]
 
 
 def test_a_loop_has_stages_and_the_output_of_plain_python(notebook):
     assert notebook.run(STAGES) == notebook.run_plainly(STAGES)
 
-    assert notebook.value("cluster.runs[-1]['errors']") == notebook.plain["errors"]
-    assert notebook.value("[len(cluster.runs[-1].frame(stage)) for stage in ('predicted', 'wrong')]") == [3, 3]
+    assert notebook.value("automatic.runs[-1]['errors']") == notebook.plain["errors"]
+    assert notebook.value("[len(automatic.runs[-1].frame(stage)) for stage in ('predicted', 'wrong')]") == [3, 3]
 
 
 def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):
@@ -96,13 +106,3 @@ def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):
     assert printed == notebook.run_plainly(SLOW)
     variables = "str([accuracy, top, winner])"
     assert notebook.value(variables) == eval(variables, notebook.plain)
-
-
-def test_a_step_runs_on_the_node_that_has_its_resource(environment_of_user, tmp_path):
-    with run_kernel(cwd=tmp_path, env=environment_of_user) as kernel:
-        notebook = Notebook(kernel)
-
-        for cell in ("%load_ext mpreg_lab", CLUSTER, ROUTED):
-            notebook.run(cell)
-
-        assert notebook.value("[run['total'], run.frame().loc['sales', 'node']]") == [6, "reader"]

@@ -111,15 +111,16 @@ def warnings_of(cluster):
 @pytest.mark.weekly
 def test_the_cells_of_the_readme_give_the_values_of_plain_python(cluster, cell):
     texts = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
-    # The cluster of this test takes the place of the one that the README starts.
-    texts = [text.replace("%mpreg start", "#") for text in texts if text.startswith("%")]
+    # The cluster of this test takes the place of the one that the README starts. It has no `gpu`, and kills no node.
+    texts = [text for text in texts if text.startswith("%") and not text.startswith(("%%mpreg_load", "%mpreg stop"))]
+    texts = [text.replace("%mpreg start", "#").replace('@ "gpu"', "") for text in texts]
     plain = {}
     compared = set()
     for text in texts:
         with warnings_of(cluster) as said:
             cell(text)
         exec(text.partition("\n")[2].replace('@ "database"', ""), plain)
-        for name in {"best", "grid", "top", "total"} & plain.keys() - compared:
+        for name in {"best", "grid", "top", "forecast"} & plain.keys() - compared:
             found = cell("", name) if "mpreg_parallel" in text else cluster.runs[-1][name]
             np.testing.assert_allclose(found, plain[name])
             compared.add(name)
