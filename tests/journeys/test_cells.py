@@ -74,7 +74,7 @@ def test_a_cluster_routes_by_resource_and_answers_all_requests_while_a_node_is_k
     assert notebook.value("mpreg_lab.running_clusters()[-1] is automatic")
     assert notebook.value("[run['forecast'], run.frame().loc['sales', 'node']]") == [6, "reader"]
     assert notebook.value("test.faults[0].text") == "b killed"
-    assert notebook.value("test.frame()[['calls', 'errors']].sum().tolist()") == [180, 0]
+    assert notebook.value("test.frame()[['calls', 'errors']].sum().tolist()") == [150, 0]
 
 
 def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
