@@ -12,7 +12,7 @@ from collections import ChainMap, Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, MutableMapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from itertools import permutations, product
+from itertools import chain, permutations, product
 from types import CodeType
 from typing import Any
 
@@ -42,6 +42,7 @@ from .objects import (
     new,
     part,
     reach,
+    stored_in,
     union,
 )
 from .places import (
@@ -474,11 +475,21 @@ class Reader:
         match targets, node:
             case [ast.Tuple(elts=names)], ast.Tuple(elts=values) if len(names) == len(values):
                 pairs = list(zip(names, map(self._value, values), strict=True))
+            case [ast.Subscript(ast.Name(name))], _ if not self._frame.is_local:
+                pairs = [(targets[0], self._item_of(name, node))]
             case _:
                 value = self._value(node)
                 pairs = [(target, value) for target in targets]
         for target, value in pairs:
             self._assign(target, value, is_new=isinstance(node, ast.Call))
+
+    def _item_of(self, name: str, node: ast.expr) -> Value:
+        """Return the value of an expression that becomes an item of a global variable."""
+        writes = self._writes
+        value = self._value(node)
+        if self._visits or self._writes > writes or any(isinstance(each, ast.NamedExpr) for each in ast.walk(node)):
+            return value  # Something else may have got its new objects too.
+        return stored_in(self.variable(name), value, chain(self._effects.passed, self._existing.described()))
 
     def _assign(self, target: ast.expr, value: Value, *, is_new: bool = False) -> None:
         match target:

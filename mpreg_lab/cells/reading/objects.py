@@ -37,6 +37,8 @@ from .scopes import Definition, global_names
 _EMPTY = ()
 _MOST_PARTS = 100
 """Of a longer container, only the first items are described. Nodes notice the changes that this misses."""
+_MOST_STORED = 20
+"""Further new objects in one container are not told apart. Each line that names it would visit them all."""
 _MOST_WORDS = 30
 """A longer list of strings is no command."""
 
@@ -146,6 +148,7 @@ class Object:
         held: What a call of an attribute may run, by the name of the attribute. Also for the objects inside it.
         outline: What is known of its text, if code puts it together: see `texts.py`.
         handles: The places to which it, or an object inside it, is connected.
+        rest: The part that stands for many objects: see `stored_in`.
     """
 
     traits: set[Trait] = field(default_factory=set)
@@ -158,6 +161,7 @@ class Object:
     held: dict[str, Value] = field(default_factory=dict)
     outline: str = ""
     handles: frozenset[Handle] = frozenset()
+    rest: Object | None = None
 
     def hold(self, name: str, value: Value) -> None:
         """Note a value of an attribute."""
@@ -211,6 +215,32 @@ def reach(value: Iterable[Object]) -> set[Object]:
     return found
 
 
+def stored_in(owner: Value, value: Value, known: Iterable[Object]) -> Value:
+    """Return what stands for a value that becomes an item. A table with hundreds of new columns gets only a few parts.
+
+    Args:
+        known: Whatever else may refer to an object of the value is among these objects, or inside them.
+    """
+    holder = next(iter(owner), None)
+    if holder is None or len(owner) > 1 or len(holder.parts) < _MOST_STORED:
+        return value
+    made = {each for each in reach(value) - reach(known) if each.parts or not each.text}
+    if not made or not all(map(_has_only_parts, made)):
+        return value
+    if holder.rest is None:
+        holder.rest = Object()
+        holder.rest.parts.add(holder.rest)  # It stands for objects at any depth.
+    holder.rest.parts |= NOTHING.union(*map(_PARTS, made)) - made
+    return (value - made) | {holder.rest}
+
+
+def _has_only_parts(each: Object) -> bool:
+    is_described = each.code or each.origin or each.text or each.outline or each.method or each.arguments
+    # These traits only rule out changes, so an object without them is the safe side.
+    has_traits = each.traits - {Trait.CONSTANT, Trait.CONTAINER, Trait.TABLE}
+    return not (is_described or each.held or each.handles or has_traits)
+
+
 def has(value: Iterable[Object], trait: Trait) -> bool:
     """Whether one of the objects has a trait."""
     return any(trait in each.traits for each in value)
@@ -259,9 +289,13 @@ class Existing:
                 self._describe(real, self._known[id(real)][1])
         return frozenset([self._known[id(real)][1]])
 
+    def described(self) -> Iterator[Object]:
+        """Return the descriptions that were made so far."""
+        return (each for _, each in self._known.values())
+
     def may_hold(self, objects: set[Object]) -> Iterator[str]:
         """Yield the variables that may contain one of the objects. Describing all others would take long."""
-        if objects.isdisjoint(reach(each for _, each in self._known.values())):
+        if objects.isdisjoint(reach(self.described())):
             return
         for name, real in list(self.namespace.items()):
             is_empty = type(real) is FunctionType and not real.__closure__ and id(real) not in self._known
