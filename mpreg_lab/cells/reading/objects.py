@@ -235,7 +235,8 @@ def stored_in(owner: Value, value: Value, known: Iterable[Object]) -> Value:
 
 
 def _has_only_parts(each: Object) -> bool:
-    is_described = each.code or each.origin or each.text or each.outline or each.method or each.arguments
+    has_words = any(map(str.isalnum, each.outline))  # Even `a + b` has an outline.
+    is_described = each.code or each.origin or each.text or has_words or each.method or each.arguments
     # These traits only rule out changes, so an object without them is the safe side.
     has_traits = each.traits - {Trait.CONSTANT, Trait.CONTAINER, Trait.TABLE}
     return not (is_described or each.held or each.handles or has_traits)
