@@ -149,8 +149,10 @@ def test_equal_variables_of_a_function_are_shared_but_stay_apart(processes, coun
         return overwrite(one), overwrite(other)
 
     processes.register(both)
-    ((first, second),) = set(processes.run(Workflow([Step(n, "both", node=n) for n in "ab"])).results.values())
+    run = processes.run(Workflow([Step(n, "both", node=n) for n in "ab"]))
+    first, second = run["a"]
 
+    assert run["b"] == (first, second)
     assert first[0]
     assert second[0]
     assert (first[1], second[1]) == (count, count)
