@@ -261,7 +261,7 @@ class AsyncClient:
             return None
         self.check_room()
         if is_over_socket:
-            return self._send_call(step, is_trusted=peer.connection.trusted)
+            return self._send_call(step, waits=waits, is_trusted=peer.connection.trusted)
         if not (waits or self._share_values):
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
@@ -273,8 +273,9 @@ class AsyncClient:
         self._session.start_call(call)
         return call
 
-    def _send_call(self, step: Step, *, is_trusted: bool) -> SentCall | None:
-        (arguments,), shared = argument_payloads((step,), None, StepName, self._may_share, are_pickled=True)
+    def _send_call(self, step: Step, *, waits: bool, is_trusted: bool) -> SentCall | None:
+        memo = None if waits else SubmittedMemo()  # A pickle only refers to the memory of an array.
+        (arguments,), shared = argument_payloads((step,), memo, StepName, self._may_share, are_pickled=True)
         if shared:
             return None
         try:

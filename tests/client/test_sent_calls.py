@@ -5,6 +5,7 @@ import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
 
+import numpy as np
 import pytest
 
 from mpreg_lab import AsyncClient, Client, LocalCluster
@@ -162,3 +163,19 @@ def test_closing_the_client_ends_its_calls(cluster, url):
 
     with pytest.raises(ConnectionLostError, match="connection to the cluster ended"):
         asyncio.run(call_and_close())
+
+
+def test_the_caller_of_call_async_may_change_an_array_before_it_has_left(url):
+    async def call_and_change(client):
+        values, may_send = np.ones(10_000), threading.Event()
+        client.submitter.loop.call_soon(may_send.wait)
+        call = asyncio.create_task(client.call_async("echo", values))
+        await asyncio.sleep(0)
+        values[:] = 0
+        may_send.set()
+        return await call
+
+    with Client(url) as client:
+        client.call("echo", 1)
+
+        assert asyncio.run(call_and_change(client)).sum() == 10_000
