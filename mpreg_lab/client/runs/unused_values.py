@@ -6,7 +6,6 @@ the file, which take no memory of their own.
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from functools import partial
@@ -29,6 +28,8 @@ LARGE_BYTES = 4_000_000
 """A smaller value is not worth a file."""
 _MOST_PARTS = 100
 """The variables of a statement are the parts of its result. A longer container is data."""
+_OF_PROGRAMS = ("_oh", "__file__", "__spec__")
+"""The notebook itself has one of these names, and so does a script after `%run`. Their variables are still in use."""
 
 
 class UnusedValues:
@@ -133,8 +134,7 @@ def _steps_of(run: Run) -> Iterator[Step]:
 def _has_own_variables(function: FunctionType) -> bool:
     """Whether a function has a copy of the notebook's variables, as those do that a cell makes for its lines."""
     variables = function.__globals__
-    module = sys.modules.get(variables.get("__name__", ""))
-    return "_oh" not in variables and variables is not getattr(module, "__dict__", None)
+    return variables.get("__name__") == "__main__" and variables.keys().isdisjoint(_OF_PROGRAMS)
 
 
 def with_parts(value: Any) -> Iterator[object]:

@@ -116,3 +116,26 @@ def test_a_value_that_cannot_move_stays_readable_and_is_named(notebook, monkeypa
     assert notebook("del small") == ""
     assert "About 8 MB of the deleted values stay in memory" in notebook("del raw")
     assert run["raw"].sum() == 1_000_000
+
+
+def test_the_variables_of_a_script_stay_the_same_objects(notebook, tmp_path):
+    script = tmp_path / "script.py"
+    script.write_text("import numpy\nTABLE = numpy.zeros(1_000_000)\nFIRST = TABLE[:1]\ndef first(): return TABLE[0]")
+    notebook(f"%run {script}\ndel TABLE\ndef call(function): return function()")
+    notebook.workflow("found = call(first)", "-o run")
+
+    notebook("del run")
+    notebook("FIRST[0] = 3")
+
+    assert notebook.shell.ev("first()") == 3
+
+
+@pytest.mark.parametrize("text", ["tables = [np.ones(SIZE) for _ in range(2)]", "tables = two()"])
+def test_deleting_a_loop_variable_leaves_the_list_of_the_notebook_in_its_run(notebook, text):
+    run = notebook.workflow(text)
+    notebook("for table in tables:\n    table[0] = 7")
+
+    notebook("del table")
+
+    assert run["tables"] is notebook.names["tables"]
+    assert notebook.frees("tables[1]", "del tables")
