@@ -30,7 +30,7 @@ from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.engine.calling.copied_locks import ItemLocks
 from mpreg_lab.protocol.messages import OfLoop
-from mpreg_lab.types import FunctionName
+from mpreg_lab.types import FunctionName, Resource
 from mpreg_lab.values.blocks import BlockKind, Blocks, TableBlocks
 from mpreg_lab.values.comparing.sharing import cells_of
 from mpreg_lab.values.copies.differences import noting_generators
@@ -108,7 +108,8 @@ class ItemAdder:
         self.finds_callees = True
         self._sets = SetOrders()
         self._callees: set[str] = set()
-        self._placed_options: dict[str, Any] = {}
+        self._resources: dict[FunctionName, frozenset[Resource]] = {}
+        """By the function of a step. One that calls a placed function by its name needs none for it."""
 
     @property
     def notes_files(self) -> bool:
@@ -135,17 +136,21 @@ class ItemAdder:
         """Give all further steps the resources of these placed functions too."""
         if not callees <= self._callees:
             self._callees |= callees
-            self._placed_options = {}
-            placed = self._client.placements.for_callees(self.step(self.call.function), self._callees)
-            self._placed_options = {"resources": placed.resources}
+            self._resources.clear()
 
     def step(self, function: str | Callable[..., Any]) -> Step:
         """Return what the next steps have in common. It has the name of the first one."""
         name = f"{self.fan_out.group}[{self.fan_out.count}]"
-        options = self._client.with_cache(self.call.options | self._placed_options)
+        options = self._client.with_cache(self.call.options)
         if isinstance(function, str):
-            return Step(name, function, **options)
-        return Step(name, SENT_FUNCTION, (function,), **options)
+            step = Step(name, function, **options)
+        else:
+            step = Step(name, SENT_FUNCTION, (function,), **options)
+        if not self._callees:
+            return step
+        if step.function not in self._resources:
+            self._resources[step.function] = self._client.placements.for_callees(step, self._callees).resources
+        return replace(step, resources=self._resources[step.function])
 
     def _add_calls(self, calls: FlatArguments | TableBlocks) -> None:
         if calls and self.finds_callees:

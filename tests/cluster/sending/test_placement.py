@@ -205,3 +205,11 @@ def test_dask_keeps_resources_and_nodes():
 
         assert set(cluster.map(lambda item: helper(item) + "", ITEMS)) == {"lab"}
         assert set(cluster.map(lambda item: audit(item) + "", ITEMS)) == {"store"}
+
+
+def test_a_map_of_a_placed_function_shares_its_cached_results_with_calls_by_name(cluster):
+    cached = cluster.options(cache=True)
+    list(cached.map("predict", ITEMS))
+
+    assert set(cached.map(predict, ITEMS)) == {"lab"}
+    assert {step.status for step in cluster.runs[-1].record.steps.values()} == {"cached"}
