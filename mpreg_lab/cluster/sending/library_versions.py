@@ -7,7 +7,9 @@ and asks no node.
 from __future__ import annotations
 
 import asyncio
+import functools
 import os
+import subprocess
 import sys
 from collections.abc import Hashable
 from contextlib import suppress
@@ -20,6 +22,9 @@ from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.system.files import status
 from mpreg_lab.system.processes import start_time_s
 from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports, version_of
+
+_IMPORT_S = 20.0
+_PRINTS_VERSION = "import sys; sys.path[:] = sys.argv[2:]; print('', __import__(sys.argv[1]).__version__, sep='\\n')"
 
 
 class _Library(NamedTuple):
@@ -114,9 +119,25 @@ class LibraryVersions:
         if all(name in versions for versions in of_nodes):
             return ""
         installed = await asyncio.to_thread(version_of.__wrapped__, name)
-        if installed and not any(_is_same_version(ours, each) for each in installed.split()):
-            return f"this process has imported {name} {ours}, but nodes import the installed {name} {installed}"
+        if not installed or any(_is_same_version(ours, each) for each in installed.split()):
+            return ""
+        if await asyncio.to_thread(_stated_version, name, installed) == ours:
+            return ""
+        return f"this process has imported {name} {ours}, but nodes import the installed {name} {installed}"
+
+
+@functools.cache
+def _stated_version(name: str, _installed: str) -> str:
+    """Return the version that a library states in a new process. Empty: unknown.
+
+    It need not be that of its distribution, as in OpenCV. Asking a node would leave the library imported there.
+    """
+    command = sys.executable, "-c", _PRINTS_VERSION, name, *map(str, sys.path)
+    try:
+        done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_IMPORT_S, check=True)
+    except (OSError, subprocess.SubprocessError):
         return ""
+    return done.stdout.decode(errors="replace").rstrip().rpartition("\n")[2]
 
 
 def _library_named(name: str) -> _Library | None:

@@ -274,3 +274,12 @@ def test_a_library_that_is_the_same_everywhere_gets_no_warning(notebook, install
     for found, said in first, run(notebook, cell):
         assert found == ("2.1", "1.0")
         assert not said.strip()
+
+
+def test_a_library_that_states_another_version_than_its_distribution_gets_no_warning(notebook, install):
+    install("shortened", "4.9.0.80", stated="4.9.0")
+    notebook.begin("import shortened")
+
+    found, said = run(notebook, "found = cluster.submit(abs, -1).result()")
+
+    assert (found, said.strip()) == (1, "")
