@@ -53,6 +53,7 @@ NOTES = (
     rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
     rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",
     r"line \d+ writes a file, even if the check in line \d+ fails\. ",
+    r"Steps call the cluster's function '.*', which (?:differs|may differ) from ",
     rf"{_PLACE} The result may differ from that of plain Python",
     r"(?:line \d.*?: )?warning: the results (?:of the earlier iterations )?may differ from Python's, because ",
 )

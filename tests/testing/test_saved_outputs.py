@@ -1,9 +1,12 @@
 """The comparison for nbval ignores our notes and the division of a cell, but not what resembles them."""
 
+import re
+
 import pytest
 from nbformat.v4 import new_output
 
-from mpreg_lab.testing.saved_outputs import CellComparison
+from mpreg_lab import LocalCluster, MpregError
+from mpreg_lab.testing.saved_outputs import PATTERNS, CellComparison
 from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
 
 
@@ -18,6 +21,7 @@ from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
         ("line 2 uses 'engine', which cannot be sent to a node, so the notebook runs lines 2, 6 itself", True),
         ("The cluster 'main' was stopped and replaced. If you had registered functions", True),
         ("The cluster 'main' has 12 points", False),
+        ("Steps call the cluster's function 'score', which may differ from the notebook's. To call the", True),
     ],
 )
 def test_a_note_is_ignored_on_either_side_but_a_print_is_not(line, is_ignored):
@@ -43,3 +47,29 @@ def test_only_joined_lines_explain_other_steps(saved, new, is_divided):
     views = [SavedView("text/html", "", [Row(name, "done", "") for name in names]) for names in (new, saved)]
 
     assert is_divided_differently(*views) == is_divided
+
+
+def test_errors_that_1_3_0_has_saved_pass_with_the_hints_of_today():
+    def sanitized(text):
+        for pattern, replacement in PATTERNS.items():
+            text = re.sub(pattern, replacement, text)
+        return text
+
+    with LocalCluster({"a": [], "b": ["gpu"]}) as cluster:
+        cluster.register(abs, resources="gpu")
+        cluster.kill("b")
+        calls = {
+            "step 'abs': no node has a function 'abs'. Did you mean 'abs'?": lambda: cluster.call("abs", 1),
+            "step 'echo' should run on node 'b', which is not in the cluster. Nodes: a": lambda: cluster.options(
+                node="b"
+            ).call("echo", 1),
+            "step 'echo' cannot call echo(value: Any) -> Any: it has no parameter 'timeout'": lambda: cluster.call(
+                "echo", 1, timeout=5
+            ),
+        }
+        for saved, call in calls.items():
+            with pytest.raises(MpregError) as raised:
+                call()
+
+            assert sanitized(str(raised.value)) == sanitized(saved)
+            assert sanitized(str(raised.value)) != sanitized(re.sub(r"'\w+'(?=[.,]|$)", "'other'", saved))
