@@ -136,3 +136,17 @@ def test_no_line_appears_twice_after_a_bar_a_figure_or_a_retry():
     assert shown_of(["a\n", encode(Figure()), "b\n"]) == ("a\n", "[figure]\nb\n")
     assert shown_of(["a\n", "b\n"], ["a\n", "b\n", "c\n"]) == ("a\nb\nc\n", "")
     assert shown_of(["a\n", "loss 1\n"], ["a\n", "loss 2\n"]) == ("a\nloss 1\nloss 2\n", "")
+
+
+def test_a_retry_shows_all_lines_from_the_first_that_differs():
+    assert shown_of(["try 1\n", "a\n"], ["try 2\n", "a\n"]) == ("try 1\na\ntry 2\na\n", "")
+
+
+def test_a_retry_that_ends_between_two_reports_does_so_too():
+    written = []
+    output = LiveOutput(written.append)
+    output.show_lines("same\ntry 1\na\n", 1)
+
+    output.show_rest("same\ntry 2\na\nend", 2)
+
+    assert "".join(written) == "same\ntry 1\na\ntry 2\na\nend"

@@ -153,3 +153,16 @@ def test_little_memory_keeps_the_cluster_small_and_is_named_once(run, monkeypatc
     assert len(set(run.variables["found"])) == 3
     run(wide)
     assert find_cluster().runs[-1].record.cell.jobs == 2
+
+
+@pytest.mark.slow
+def test_an_added_node_comes_on_top_of_the_full_size_and_a_scaled_size_stays(run):
+    run("mpreg_lab.parallel_map(threads, range(2), n_jobs=2)")
+    cluster = find_cluster()
+
+    cluster.add("extra", ["gpu"])
+    assert (len(cluster.nodes), cluster._max_workers) == (3, 9)
+
+    cluster.scale(3)
+    run("mpreg_lab.parallel_map(threads, range(20))")
+    assert (len(cluster.nodes), cluster._max_workers) == (3, 3)
