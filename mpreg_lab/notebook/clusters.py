@@ -21,6 +21,7 @@ from mpreg_lab.cluster.spec import MAX_NODES
 from mpreg_lab.errors import MagicError, NoClusterError, RoutingError
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.inspection.callees import identity
 from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
@@ -47,7 +48,9 @@ def client_of(cluster: AnyCluster) -> Client:
 
 def has_only_threads(cluster: AnyCluster | None) -> bool:
     """Return whether all nodes of a cluster are in this process. None stands for the automatic cluster."""
-    return isinstance(cluster, LocalCluster) and len(cluster._launcher.nodes_here) >= len(cluster.nodes)
+    if not isinstance(cluster, LocalCluster) or cluster._registry.by_code:  # Node processes have an entry node here.
+        return False
+    return len(cluster._launcher.nodes_here) >= len(cluster.nodes)
 
 
 def running_cluster(notebook: Notebook, wanted: str | None) -> AnyCluster | None:
@@ -101,12 +104,13 @@ def warn_of_other_functions(workflow: Workflow, cluster: AnyCluster, variables: 
 
 
 def _shares(client: Client, name: FunctionName, function: object) -> bool:
-    """Whether a client leads to threads of this notebook that have this very function, with its current variables."""
+    """Whether a client leads to nodes of this notebook that have this very function, with its current variables."""
     urls = {member.url for member in client.members()}
     for cluster in running_clusters():
         placed = cluster._registry.placed.get(name)
-        if placed is not None and placed.function is function and has_only_threads(cluster) and cluster.url in urls:
-            return True
+        is_same = placed is not None and identity(placed.function) == identity(function)
+        if is_same and isinstance(cluster, LocalCluster) and urls & {node.url for node in cluster.nodes.values()}:
+            return has_only_threads(cluster) or not cluster._registry.has_changed(name)
     return False
 
 

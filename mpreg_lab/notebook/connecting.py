@@ -19,7 +19,7 @@ from mpreg_lab.errors import ClusterSpecError, ConnectError, MagicError
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import LOOPBACK, token_for
-from mpreg_lab.transport.tls import Tls
+from mpreg_lab.transport.tls import CA_ARGUMENT, Tls
 from mpreg_lab.transport.tokens import trimmed
 from mpreg_lab.types import Secret
 
@@ -100,6 +100,8 @@ def _with_remedy(message: str, origin: str) -> str:
         problem = f"it rejects the token from {origin}" if origin else "it requires a token"
         message = message.removesuffix("wrong or missing token") + problem
         return f"{message}. Give the token of the cluster with {TOKEN_SOURCES}"
+    if message.endswith(CA_ARGUMENT):
+        return message.removesuffix(CA_ARGUMENT) + "--ca ca.pem"
     if message.endswith("nothing listens there"):
         return f"{message}. Check that the cluster is running. It has a new port after each start"
     return message

@@ -15,6 +15,9 @@ from msgspec.structs import force_setattr
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.support import files
 
+CA_ARGUMENT = "tls=Tls(ca='ca.pem')"
+"""Ends the error for an unknown authority."""
+
 
 class Tls(msgspec.Struct, frozen=True):
     """TLS certificates in PEM files.
@@ -114,5 +117,5 @@ def explain_tls_error(error: ssl.SSLError, host: str) -> str:
         return "its certificate is not valid yet. Check the clocks of both machines"
     return (
         f"its certificate is not signed by a trusted authority ({error.verify_message}). "
-        "Specify the authority: tls=Tls(ca='ca.pem')"
+        f"Specify the authority: {CA_ARGUMENT}"
     )

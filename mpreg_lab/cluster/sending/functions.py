@@ -326,6 +326,10 @@ class FunctionRegistry:
         uses = self._uses(steps, walked, uses_earlier=uses_earlier or EARLIER_RESULT in names)
         return self._location == Location.here() and self._shared.is_current(uses)
 
+    def has_changed(self, name: FunctionName) -> bool:
+        """Whether a function or its variables differ from what the nodes have received."""
+        return bool(self._versions.changed({name}))
+
     def _reassigned(self, walked: Mapping[FunctionName, Parts]) -> dict[FunctionName, Reassigned]:
         """Return the variables that the program has assigned again, for the functions that have not changed."""
         found = {name: self._versions.reassigned(name, parts) for name, parts in walked.items()}

@@ -9,6 +9,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import trustme
 from IPython.core.interactiveshell import InteractiveShell
 from IPython.utils.capture import capture_output
 
@@ -25,7 +26,7 @@ TOKEN = "the-secret-of-the-test"
 OWNER = """
 import sys
 from statistics import median
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, Tls
 def clean(text):
     return text.lower()
 def predict(x):
@@ -327,3 +328,31 @@ def test_a_load_test_uses_the_connected_cluster(cells: Cells, owner: Owner):
     frame = cells.names["load"].frame()
     assert frame["calls"].sum() > 0
     assert frame["errors"].sum() == 0
+
+
+def test_a_client_of_the_own_processes_warns_of_a_method_only_after_its_object_has_changed(cells: Cells):
+    cells("%mpreg start 1 --processes\nfrom mpreg_lab import Client\nclient = Client(cluster.url)")
+    cells("class Model:\n    k = 2\n    def score(self, x): return self.k * x\nmodel = Model()")
+    cells("score = model.score\ncluster.register(model.score)")
+    cell = "%%mpreg_workflow -c client\nfound = score(1)"
+    try:
+        assert cells(cell)["found"] == 2
+        assert "differ" not in cells.said
+
+        cells("model.k = 3")
+        assert cells(cell)["found"] == 2
+        assert "may differ" in cells.said
+    finally:
+        cells("client.close()")
+
+
+def test_a_cluster_with_its_own_certificate_needs_the_option_that_the_error_names(cells: Cells, owner: Owner, tmp_path):
+    authority = trustme.CA()
+    authority.cert_pem.write_to_path(ca := tmp_path / "ca.pem")
+    authority.issue_cert("localhost", "127.0.0.1").private_key_and_cert_chain_pem.write_to_path(own := tmp_path / "own")
+    url = owner(f"start(tls=Tls(cert={str(own)!r}, key={str(own)!r}, ca={str(ca)!r}))")
+
+    assert cells.error(f"%mpreg connect {url}").endswith("--ca ca.pem")
+    cells(f"%mpreg connect {url} --ca {ca}")
+
+    assert cells("%%mpreg_workflow\np = predict(2)")["p"] == 20
