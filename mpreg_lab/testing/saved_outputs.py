@@ -48,6 +48,8 @@ PATTERNS = {
     r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     r'<span data-rounded="([^"]*)">[^<]*</span>': r"\1",
     FIRST_LINE: r"\1",
+    # The steps of a comparison are sorted by their times.
+    r'(<div class="mpreg-comparison">.*?)<details><summary>Steps</summary>.*?</details>': r"\1",
     # Comparisons of earlier releases lack it.
     r"( in both(?:, [\d,]+ [a-z ]+)*); [\d,]+ results? changed": r"\1",
     # Messages whose words have changed.
