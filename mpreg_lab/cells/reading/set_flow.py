@@ -10,6 +10,7 @@ name has depths. 0 is such a set, 1 a container of them, and so on. Attributes o
 from __future__ import annotations
 
 import ast
+import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from types import FunctionType
@@ -327,10 +328,12 @@ def ordered_expressions(nodes: Iterable[ast.AST], followed: Collection[str] = ()
                 harmless.update(part for part in parts if isinstance(part, ast.comprehension | ast.Starred))
             case ast.DictComp(generators=levels):
                 keyed.update(levels)
+            case ast.FunctionDef():
+                keyed.update(_without_positions(node))
             case ast.comprehension():
                 yield node.iter, node not in keyed
             case ast.For():
-                yield node.iter, _fills_sequence(node)
+                yield node.iter, _fills_sequence(node, keyed)
             case ast.FormattedValue(value) | ast.Call(ast.Attribute(value, "pop")):
                 yield value, False
             case ast.Starred(value) | ast.YieldFrom(value) | ast.Assign([ast.Tuple() | ast.List()], value):
@@ -345,6 +348,45 @@ def ordered_expressions(nodes: Iterable[ast.AST], followed: Collection[str] = ()
                 has_positions = name_of(function) not in _NO_POSITIONS and node not in keyed
                 keyed.update(() if has_positions else sequences)
                 yield from ((argument, has_positions) for argument in arguments)
+
+
+def _without_positions(function: ast.FunctionDef) -> Iterator[ast.AST]:
+    """Yield the nodes that fill a local list whose positions nothing sees.
+
+    It is sorted before any other use, or only becomes a set, or is the queue of a search, as in `while todo:`.
+    """
+    makers: dict[str, list[ast.AST]] = defaultdict(list)
+    harmless: set[ast.AST] = set()
+    for node in ast.walk(function):
+        match node:
+            case ast.Assign([ast.Name(name)], ast.List() | ast.ListComp() | ast.Call(ast.Name("list")) as value):
+                makers[name] += _iterations_in(value)
+            case ast.Call() if _ignores_order(node):
+                harmless.update(_consumed_by(node))
+            case ast.While(ast.Name(name) | ast.Call(ast.Name("len"), [ast.Name(name)]), body):
+                yield from (call for statement in body for call in _calls_on(name, statement, _KEEP_POSITIONS))
+    own = _local_names(ast.walk(function))
+    reads = [each for each in ast.walk(function) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)]
+    for name, nodes in makers.items():
+        sorts = [each for each in function.body if isinstance(each, ast.Expr) and _is_plain_sort(each.value, name)]
+        end = sorts[0].lineno if sorts else math.inf
+        fills = list(_calls_on(name, function, ("append", "extend")))
+        known = harmless | {getattr(call.func, "value", None) for call in fills}
+        if name in own and all(each in known for each in reads if each.id == name and each.lineno < end):
+            yield from (each for each in (*nodes, *fills) if getattr(each, "iter", each).lineno < end)
+
+
+def _calls_on(name: str, tree: ast.AST, methods: Collection[str]) -> Iterator[ast.Call]:
+    for node in ast.walk(tree):
+        match node:
+            case ast.Call(ast.Attribute(ast.Name(owner), method)) if owner == name and method in methods:
+                yield node
+
+
+def _is_plain_sort(node: ast.expr, name: str) -> bool:
+    return any(
+        call is node and all(each.arg != "key" for each in call.keywords) for call in _calls_on(name, node, ["sort"])
+    )
 
 
 def _consumed_by(call: ast.Call) -> list[ast.expr]:
@@ -369,11 +411,13 @@ def _iterations_in(sequence: ast.expr) -> list[ast.AST]:
     return list(getattr(sequence, "generators", ()))
 
 
-def _fills_sequence(loop: ast.For) -> bool:
+def _fills_sequence(loop: ast.For, keyed: Collection[ast.AST]) -> bool:
     """Whether a loop may put its results in a row. Otherwise, it counts, or stores each under its member."""
     members = {node.id for node in ast.walk(loop.target) if isinstance(node, ast.Name)}
     for node in (inner for statement in loop.body for inner in ast.walk(statement)):
         match node:
+            case ast.Call() if node in keyed:
+                continue
             case ast.Yield() | ast.AugAssign(value=ast.List() | ast.Tuple() | ast.JoinedStr()):
                 return True
             case ast.Assign(value=ast.BinOp(right=ast.List() | ast.Tuple())):

@@ -23,7 +23,7 @@ import msgspec
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
-from mpreg_lab.support.deprecation import moved, warn_caller
+from mpreg_lab.support.deprecation import moved, warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
@@ -504,9 +504,9 @@ class _Evaluation:
         """Choose what the lines receive for sets, and warn of the orders that they can get wrong."""
         variables: Any = self._evaluate(_ALL_VARIABLES, self._values)
         self._sets = SetOrders(self._cell.groups, self._cell.lines.values(), variables)
-        for text in self._sets.warnings:
+        for text, line in self._sets.warnings.items():
             self._outcome.doubts.append(text)
-            warn_caller(text, CopyWarning)
+            warn_at(text, CopyWarning, self._source.file_with_lines(), line, __name__, None)
 
     def _local(self, line: Line) -> dict[str, object]:
         members = {} if self._sets is None else self._sets.members_for(line)

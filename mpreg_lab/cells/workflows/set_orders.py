@@ -15,7 +15,15 @@ from typing import Any
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import free_names
-from mpreg_lab.cells.reading.set_flow import Origin, SetFlow, may_make_sets, name_of, ordered_expressions, warning_of
+from mpreg_lab.cells.reading.set_flow import (
+    OrderedUse,
+    Origin,
+    SetFlow,
+    may_make_sets,
+    name_of,
+    ordered_expressions,
+    warning_of,
+)
 from mpreg_lab.cells.reading.set_search import MOST_PARTS, Reach, loses_order, sets_in
 from mpreg_lab.values.inspection.libraries import is_of_library
 
@@ -38,7 +46,7 @@ class SetOrders:
         variables: Those of the notebook, and the constants and definitions of the cell.
 
     Attributes:
-        warnings: One for each set whose order a step can get wrong.
+        warnings: One for each set whose order a step can get wrong, with the line of a statement that does.
     """
 
     def __init__(
@@ -47,14 +55,11 @@ class SetOrders:
         self._variables = variables
         self._statements = [statement for group in groups for statement in group]
         self._members: dict[int | None, dict[str, object]] = {}
-        self.warnings: list[str] = []
+        self.warnings: dict[str, int] = {}
         read = {name for each in self._statements for name in (*each.inputs, *each.late)}
         values = {name: variables[name] for name in sorted(read & variables.keys())}
         nodes = [each.node for each in self._statements]
-        named = (
-            name_of(part) for node in nodes for part in ast.walk(node) if isinstance(part, ast.Name | ast.Attribute)
-        )
-        reach = Reach(values.values(), named)
+        reach = Reach(values.values(), _names_in(nodes))
         found = [(name, sets_in([value], MOST_PARTS)) for name, value in (*values.items(), *reach.variables)]
         if not any(sets for _, sets in found) and not reach.makes_sets and not may_make_sets(nodes):
             return
@@ -78,11 +83,14 @@ class SetOrders:
             if not any(name in each.inputs for each in group) or any(_needs_set(each, name) for each in group):
                 continue
             iteration = _Iteration(self._variables, self._methods)
-            if iteration.is_all(name, [each.node for each in group]) and iteration.uses_order:
-                # A dict has that order too, and finds a member as quickly as a set.
-                members = dict.fromkeys(value) if iteration.tests_membership else list(value)
-                self._members.setdefault(number, {})[name] = members
-                yield from (node for each in group for node in free_names(each.node) if node.id == name)
+            if not iteration.is_all(name, [each.node for each in group]) or not iteration.uses_order:
+                continue
+            if iteration.tests_membership and any(isinstance(member, frozenset) for member in value):
+                continue  # In `{"tea"} in baskets`, only a set can look up a set.
+            # A dict has that order too, and finds a member as quickly as a set.
+            members = dict.fromkeys(value) if iteration.tests_membership else list(value)
+            self._members.setdefault(number, {})[name] = members
+            yield from (node for each in group for node in free_names(each.node) if node.id == name)
 
     def _warn(self, flow: SetFlow, lines: Sequence[Line]) -> None:
         uses = [use for use in flow.uses() if use.has_positions]
@@ -98,12 +106,22 @@ class SetOrders:
             origins = {each for each in use.origins if isinstance(each, str) or each in kept or is_repeated}
             if origins - warned:
                 warned |= origins
-                self.warnings.append(warning_of(use, f"line {use.node.lineno}"))
+                line = self._line_of(use)
+                self.warnings.setdefault(warning_of(use, f"line {line}"), line)
         # The copies on nodes often agree with each other, but not with the notebook.
         for members in self._members.values():
             for name in warned.intersection(members):
                 del members[str(name)]
-        self.warnings = list(dict.fromkeys(self.warnings))
+
+    def _line_of(self, use: OrderedUse) -> int:
+        """Return the line of a use, or that of the first statement which leads to its function."""
+        if not use.function:
+            return use.node.lineno
+        for statement in self._statements:
+            values = [self._variables.get(name) for name in (*statement.inputs, *statement.late)]
+            if any(each.__name__ == use.function for each in Reach(values, _names_in([statement.node])).functions):
+                return statement.node.lineno
+        return self._statements[0].node.lineno
 
     def _kept(self, flow: SetFlow) -> set[Origin]:
         """Return the sets that leave their statement. One that each iteration of a loop assigns anew does not."""
@@ -190,6 +208,10 @@ class _Iteration:
             return True
         self._followed.add((function, name))
         return self.is_all(name, [definition], function.__globals__)
+
+
+def _names_in(nodes: Iterable[ast.AST]) -> list[str]:
+    return [name_of(part) for node in nodes for part in ast.walk(node) if isinstance(part, ast.Name | ast.Attribute)]
 
 
 def _own(function: ast.expr, variables: Mapping[str, Any]) -> FunctionType | None:

@@ -122,12 +122,16 @@ class Source:
         text = self.lines[line - 1] if line <= len(self.lines) else ""
         return NotationError(message, line=line, column=column, end_column=end_column, text=text, step=step)
 
-    def compiled(self, body: list[ast.stmt], kind: str = "workflow", flags: int = 0) -> CodeType:
-        """Compile statements of the text, so that tracebacks can show their lines."""
+    def file_with_lines(self, kind: str = "workflow") -> str:
+        """Return a file name under which tracebacks and warnings find the lines of the text."""
         file = f"<{kind} {zlib.crc32(self.text.encode()):08x}>"
         linecache.cache[file] = len(self.text), None, [f"{line}\n" for line in self.lines], file
+        return file
+
+    def compiled(self, body: list[ast.stmt], kind: str = "workflow", flags: int = 0) -> CodeType:
+        """Compile statements of the text, so that tracebacks can show their lines."""
         module = ast.fix_missing_locations(ast.Module(body, []))
-        code: CodeType = compile(module, file, "exec", flags, dont_inherit=True)
+        code: CodeType = compile(module, self.file_with_lines(kind), "exec", flags, dont_inherit=True)
         return code
 
     def words(self, node: ast.stmt) -> set[str]:

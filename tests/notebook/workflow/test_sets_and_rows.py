@@ -1,5 +1,6 @@
 """Results stay with their members of a set, and rows stay shared, or a message names the difference."""
 
+import linecache
 import warnings
 
 import pytest
@@ -10,6 +11,7 @@ from mpreg_lab import earlier_cells
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.values.comparing import sharing
+from mpreg_lab.values.copies.reducers import CopyWarning
 
 NOTEBOOK = """
 import collections, dataclasses, functools, operator, pickle
@@ -52,6 +54,29 @@ def appended(members):
     rows = []
     rows.append([revenue(member) for member in members])
     return rows[0]
+def sorted_later(members):
+    found = list(members)
+    found.sort()
+    return found
+def used_before_sorting(members):
+    found = list(members)
+    totals = revenues(found)
+    found.sort()
+    return totals
+def as_set(members):
+    found = []
+    for member in members:
+        found.append(member.upper())
+    return set(found)
+def reachable(graph):
+    seen, todo = set(), ["north"]
+    while todo:
+        for other in graph.get(todo.pop(), ()):
+            if other not in seen:
+                seen.add(other)
+                todo.append(other)
+    return len(seen)
+def look_up(basket, baskets): return basket in baskets, sum(len(each) for each in baskets)
 def tag(tags): return len(operator.iadd(tags, ["vip"]))
 def customers(n=3): return pd.DataFrame({"spent": range(n), "tags": [[k] for k in range(n)]})
 """
@@ -116,6 +141,21 @@ def test_an_own_method_with_the_name_of_one_that_iterates_gets_the_set(notebook)
     assert notebook.ev("found") == ["shop 1", "shop 2"]
 
 
+def test_a_step_can_look_up_a_set_among_frozen_sets(notebook):
+    said(notebook, "baskets = {frozenset('ab'), frozenset('bcd')}")
+
+    assert said(notebook, WORKFLOW + "found = look_up({'a', 'b'}, baskets)") == []
+
+    assert notebook.ev("found") == (True, 5)
+
+
+def test_a_warning_points_at_the_line_that_calls_the_function(notebook):
+    with pytest.warns(CopyWarning) as warned:
+        notebook.run_cell(WORKFLOW + "n = len(shops)\ntotals = of_global(0)")
+
+    assert linecache.getline(warned[0].filename, warned[0].lineno) == "totals = of_global(0)\n"
+
+
 def test_a_loop_over_a_set_stays_parallel(notebook):
     said(notebook, WORKFLOW + "totals = [revenue(shop) for shop in shops]\npairs = dict(zip(shops, totals))")
 
@@ -132,6 +172,7 @@ def test_a_loop_over_a_set_stays_parallel(notebook):
         (WORKFLOW + "shops.add('shop 20')\ntotals = list(map(revenue, shops))", "line 3 uses"),
         (WORKFLOW + "totals = revenues(chains['north'])", "revenues() uses the order of the set 'members'"),
         (WORKFLOW + "totals = appended(chains['north'])", "appended() uses"),
+        (WORKFLOW + "totals = used_before_sorting(chains['north'])", "used_before_sorting() uses"),
         (WORKFLOW + "made = load()\nknown = np.isin(list(made), ['shop 1'])", "line 3 uses"),
         (WORKFLOW + "made = load()\nt = customers(12)\nt.insert(0, 'a', [revenue(s) for s in made])", "line 4 uses"),
         (WORKFLOW + "area = Area('north', load())\ntotals = revenues(area.outlets)", "revenues() uses"),
@@ -177,6 +218,7 @@ def test_any_other_use_of_the_order_of_a_copy_gets_one_warning(notebook, cell, s
         WORKFLOW + "made = load()\nt = customers()\nn = t.spent.isin(list(made)).sum()",
         WORKFLOW + "made = load()\nt = customers().drop(columns=list(made), errors='ignore')",
         WORKFLOW + "made = load()\narea = Area('north', made)\npair = Pair('north', made)\ndata = pickle.dumps(made)",
+        WORKFLOW + "names = sorted_later(chains['north'])\nupper = as_set(chains['north'])\nn = reachable(chains)",
         WORKFLOW + "n = len(shops)\nshop = first(['a', 'b'])",
         "list(cluster.map(revenue, shops)), list(cluster.map(is_known, ['a'])), list(cluster.map(unique, ['a b']));",
         "list(cluster.map(in_order, [shops])), list(cluster.map(count, [shops]));",
