@@ -23,6 +23,7 @@ from mpreg_lab.values.packing.blame import is_plain, is_serialisable
 
 from .brief_code import is_brief
 from .flow import Flow, Statement
+from .process_state import uses_process_state
 from .uses import accumulates
 
 _STAYS_ON_NODE = frozenset((Trait.LOCAL, Trait.ITERATOR, Trait.ADVANCED, Trait.FIGURE, Trait.WIDGET))
@@ -83,6 +84,11 @@ class Division:
                 self._in_notebook |= {above.node.lineno, below.node.lineno}
         self._take_needs(flow)
 
+    @property
+    def has_options(self) -> bool:
+        """Whether some lines must be steps."""
+        return bool(self._with_options)
+
     def stretch(self, first_line: int = 0) -> Sequence[Statement]:
         """Return the statements from a line on with the most work between two that need the notebook. May be empty."""
         left = [each for each in self._statements if each.node.lineno >= first_line]
@@ -125,7 +131,7 @@ class Division:
             # Nodes on threads would share such a value, but a connection may belong to the notebook's thread.
             return isinstance(values[name], ModuleType) or is_serialisable(values[name])
 
-        kept = set()
+        kept = {each.node.lineno for each in flow.here if not has_work(each.node) and uses_process_state(each, {})}
         for step in [each for each in flow.steps if each.node.lineno not in self._with_options]:
             of_notebook = {name for name in (*step.inputs, *step.late) if not step.inputs.get(name)} & values.keys()
             leaves_behind = any(
@@ -142,6 +148,7 @@ class Division:
                 or any(_has_identity(values[name]) for name in of_notebook & attached)
                 or not all(map(can_send, of_notebook))
                 or _changes_original(step, flow, of_notebook, values)
+                or uses_process_state(step, {name: values[name] for name in of_notebook})
             ):
                 kept.add(step.node.lineno)
         if kept and not kept & {each.node.lineno for each in stretch}:

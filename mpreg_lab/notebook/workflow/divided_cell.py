@@ -13,6 +13,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.dividing import Division, has_work, may_divide
 from mpreg_lab.cells.workflows.flow import Flow, Statement
 from mpreg_lab.cells.workflows.rewriting import statements_of
+from mpreg_lab.cells.workflows.set_orders import SetOrders
 from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.display.run_display import displays_of, show_end
@@ -139,11 +140,17 @@ class DividedCell:
             except NotationError:  # The notebook reports it, after the lines above it have run.
                 steps = None
             flow = None if steps is None else steps.flow or steps.draft.translation()[1].read_flow
-            if flow is None:
+            if steps is None or flow is None or self._loses_order_of_set(steps):
                 self._division.reject(stretch)
             elif self._division.accepts(stretch, flow, self._variables):
                 return stretch, steps
         return [], None
+
+    def _loses_order_of_set(self, steps: ReadCell) -> bool:
+        cell = steps.draft.translation()[1]
+        return not self._division.has_options and bool(
+            SetOrders(cell.groups, cell.lines.values(), self._variables).warnings
+        )
 
     def _part(self, end: int, stays: str = "") -> WorkflowCell:
         """Return the statements that have not run, up to a position, as a cell."""

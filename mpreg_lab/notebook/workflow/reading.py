@@ -8,12 +8,13 @@ from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial
 from importlib.machinery import ModuleSpec
-from types import FunctionType, ModuleType
+from types import FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.flow import Flow
 from mpreg_lab.cells.workflows.notation import Draft, parse
+from mpreg_lab.cells.workflows.process_state import writes_variable
 from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.shared_tables import SharedTable
 from mpreg_lab.client.placement import Placements
@@ -31,7 +32,7 @@ from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.remarks import Advice, Note, may_advise
 from mpreg_lab.types import StepName
-from mpreg_lab.values.inspection.bytecode import with_inner, written_by
+from mpreg_lab.values.inspection.bytecode import with_inner
 from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.attributes import look_up
@@ -211,14 +212,10 @@ def _writes_variable(value: object, placements: Placements) -> bool:
     for function in functions:
         if type(function) is not FunctionType or is_library(function.__module__) or placements.is_placed(function):
             continue
-        variables = function.__globals__
-        written = written_by(function.__code__)
-        # `np.append` is no write, but a variable that does not exist yet can be assigned.
-        known = [variables[name] for name in written if name in variables]
-        if written and not (known and all(type(each) is ModuleType for each in known)):
+        if writes_variable(function):
             return True
         names = {name for code in with_inner(function.__code__) for name in code.co_names}
-        named = [variables.get(name) for name in names]
+        named = [function.__globals__.get(name) for name in names]
         functions += [each for each in named if type(each) is FunctionType and each not in functions]
     return False
 

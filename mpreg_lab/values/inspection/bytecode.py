@@ -21,7 +21,10 @@ _IMPORT = ("import_module", "__import__")
 _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
 ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
-_WRITING_METHODS = ("append", "appendleft", "extend", "insert", "add", "update", "pop", "remove", "discard", "clear")
+_WRITING_METHODS = (
+    *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
+    *("pop", "remove", "discard", "clear"),
+)
 IS_KNOWN = sys.version_info < (3, 16)
 """Whether the instructions of this Python were checked. Otherwise, code may do more than its readers find."""
 _WITHOUT_MEANING = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "NOT_TAKEN")

@@ -139,6 +139,76 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
     assert run(notebook, "run['later']") == 4
 
 
+STATE = """
+import functools, sys, uuid
+from unittest import mock
+def code_of(n, codes={}): return codes.setdefault(n, len(codes))
+@functools.cache
+def pseudonym(n): return uuid.uuid4().hex
+def bucket(n): return hash(str(n))
+def by_name(n): return globals()["square"](n)
+class Codes:
+    def __init__(self): self.seen = {}
+    def __call__(self, n): return self.seen.setdefault(n, len(self.seen))
+class Chain:
+    shops = {f"shop {n}" for n in range(12)}
+    def names(self): return list(self.shops)
+codes, chain, stages = Codes(), Chain(), [lambda rows: rows.sort()]
+shared = sqlite3.connect("file:rates?mode=memory&cache=shared", uri=True)
+shared.execute("create table rates as select 2")
+def rate():
+    connection = sqlite3.connect("file:rates?mode=memory&cache=shared", uri=True)
+    found = connection.execute("select * from rates").fetchone()[0]
+    connection.close()
+    return found
+def padded(rows, extra=[0]): return rows + extra
+"""
+TICKET_OFFICE = """
+last, seats = 0, {}
+def take():
+    global last
+    last += 1
+    return last
+def seat(guest): return seats.setdefault(guest, len(seats))
+"""
+WITH_STATE = {
+    "x = [code_of(n) for n in rows]": "x == [0, 1, 2] and code_of(9) == 3",
+    "def own(n, seen=[]):\n    seen.append(n)\n    return len(seen)\nx = [own(n) for n in rows]": "x == [1, 2, 3]",
+    "x = [pseudonym(n) for n in rows]": "x == [pseudonym(n) for n in rows]",
+    "x = [ticket_office.take() for _ in rows]": "x == [1, 2, 3] and ticket_office.last == 3",
+    "x = [ticket_office.seat(n) for n in rows]": "x == [0, 1, 2] and len(ticket_office.seats) == 3",
+    "x = [bucket(n) for n in rows]": "x == [bucket(n) for n in rows]",
+    "x = pd.Series(rows).astype(str).map(hash).tolist()": "x == [bucket(n) for n in rows]",
+    "x = by_name(rows[0])": "x == 9",
+    "x = pd.Series(rows).map(codes).tolist()": "len(codes.seen) == 3",
+    "x = functools.reduce(lambda value, stage: stage(value), stages, rows)": "rows == [1, 2, 3]",
+    "x = chain.names()": "x == list(chain.shops)",
+    "x = rate()": "x == 2",
+    "x = padded(rows), place(0)": "x[0] == [3, 1, 2, 0] and x[1] != os.getpid()",
+}
+
+
+@pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
+def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook, tmp_path, monkeypatch):
+    (tmp_path / "ticket_office.py").write_text(TICKET_OFFICE)
+    monkeypatch.syspath_prepend(tmp_path)
+    run(notebook, f"import ticket_office\n{STATE}")
+    wrong = []
+
+    for text, expected in WITH_STATE.items():
+        execute(notebook, f"rows = store.load()\n{text}\nstore.save(x)")
+        wrong += [] if notebook.ev(expected) else [text]
+
+    run(notebook, "patch = mock.patch('os.getlogin', return_value='teacher')\npatch.start()")
+    try:
+        execute(notebook, "user = os.getlogin()\nstore.save(user)")
+    finally:
+        run(notebook, "patch.stop()")
+    assert notebook.ev("user") == "teacher"
+    run(notebook, "shared.close()\ndel sys.modules['ticket_office']")
+    assert wrong == []
+
+
 def test_lines_above_the_steps_are_in_the_graph(notebook):
     execute(notebook, "import math\nrows = store.load()\nx = square(rows[0]) | retries(1)")
 
