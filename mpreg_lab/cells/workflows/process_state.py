@@ -11,6 +11,8 @@ from __future__ import annotations
 
 import ast
 import functools
+import re
+import sys
 from collections.abc import Iterable, Mapping
 from types import FunctionType, ModuleType
 from typing import Any
@@ -26,11 +28,12 @@ from .flow import Statement
 
 _ASK_PROCESS = frozenset(("hash", "globals", "__subclasses__"))
 _CONTAINERS = (list, dict, set)
+_REGISTERS = re.compile(r"\b(?:register_\w+|codecs\.register|field_size_limit)\(")
 
 
 def uses_process_state(statement: Statement, values: Mapping[str, Any]) -> bool:
     """Whether a statement may give another result on a node, given the values of the variables that it reads."""
-    if any(each.is_in_memory for each in statement.effects.accesses) or _has_started_patches():
+    if any(each.is_in_memory for each in statement.effects.accesses) or _has_started_patches() or _has_registered():
         return True
     nodes = list(ast.walk(statement.node))
     names = {name_of(node) for node in nodes if isinstance(node, ast.Name | ast.Attribute)}
@@ -59,6 +62,12 @@ def writes_variable(function: FunctionType) -> bool:
 def _has_started_patches() -> bool:
     """Whether `mock.patch(...).start()` is in effect. Nodes would call what it replaces."""
     return bool(getattr(getattr(imported("unittest.mock"), "_patch", None), "_active_patches", ()))
+
+
+def _has_registered() -> bool:
+    """Whether a cell has added to a registry of a library, as `csv.register_dialect` does. Nodes lack the entry."""
+    cells = vars(sys.modules["__main__"]).get("In")
+    return type(cells) is list and any(_REGISTERS.search(str(cell)) for cell in cells)
 
 
 def _may_define_memory(node: ast.AST) -> bool:

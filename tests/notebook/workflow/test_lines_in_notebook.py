@@ -209,6 +209,18 @@ def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook,
     assert wrong == []
 
 
+@pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
+def test_the_lines_above_a_write_know_what_an_earlier_cell_has_registered(notebook):
+    notebook.run_cell("import csv\ncsv.register_dialect('bars', delimiter='|')", store_history=True)
+    run(notebook, "def fields(text): return next(csv.reader([text], 'bars'))")
+    try:
+        execute(notebook, "found = fields('a|b')\nstore.save(found)")
+    finally:
+        run(notebook, "csv.unregister_dialect('bars')\nIn.pop()")
+
+    assert run(notebook, "store.saved") == [["a", "b"]]
+
+
 def test_lines_above_the_steps_are_in_the_graph(notebook):
     execute(notebook, "import math\nrows = store.load()\nx = square(rows[0]) | retries(1)")
 
