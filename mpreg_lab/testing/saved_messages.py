@@ -49,6 +49,7 @@ NOTES = (
     r"Checking the cache: .* with all side effects\.",
     # Warnings that a result may differ. The result itself is compared.
     rf".*{SEED_WARNING}",
+    r".*CopyWarning: .* uses the order of the set .*\n  ",
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
     rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
     rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",

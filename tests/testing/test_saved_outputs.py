@@ -17,6 +17,7 @@ from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
         ("Not assigned: 3 tickets", False),
         ("lines 5, 7 have used the global generator, so they do not follow the seed as in plain Python. Give", True),
         ("line 5: 3 words", False),
+        ("<workflow 59593310>:3: CopyWarning: line 3 uses the order of the set 's'. Each\n  t = list(s)", True),
         ("line 2 changes a setting, so the cell runs in the notebook up to line 2", True),
         ("line 2 uses 'engine', which cannot be sent to a node, so the notebook runs lines 2, 6 itself", True),
         ("The cluster 'main' was stopped and replaced. If you had registered functions", True),
