@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import shlex
 from collections import Counter
 from collections.abc import Mapping, Sequence
@@ -195,7 +196,9 @@ def _elsewhere(error: BaseException) -> list[str]:
 def _per_node(error: BaseException) -> list[str]:
     """Show how a step gets a value that cannot be sent. nbval compares the message of an error, and not these lines."""
     is_refusal = isinstance(error, UnserialisableArgumentError | FunctionError | NotationError)
-    return ["", _PER_NODE] if is_refusal and "cannot be sent to" in str(error) else []
+    text = str(error)
+    is_bare_lock = re.search(r"argument [^\s.]+ of \S+ is a lock", text)  # That of a client is an attribute.
+    return ["", _PER_NODE] if is_refusal and "cannot be sent to" in text and not is_bare_lock else []
 
 
 def _title(error: BaseException, message: str) -> str:

@@ -677,7 +677,8 @@ class ParallelRun:
             place = f"In the iteration with {Batch([variables], False)!r}"
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
-            add_note(error, "The variables hold the results of the earlier iterations. Later ones may have had effects")
+            later = "Later ones may have had effects, such as changed files"
+            add_note(error, f"The variables hold the results of the earlier iterations. {later}")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
