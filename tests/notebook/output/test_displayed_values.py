@@ -4,6 +4,7 @@ import re
 
 import pytest
 
+from mpreg_lab.testing.saved_messages import IN_NOTEBOOK
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 
 SETUP = """
@@ -106,7 +107,7 @@ def outputs_of(kernel, cell):
     for message in messages:
         kind, content = message["msg_type"], message["content"]
         if kind == "stream":
-            found += [line for line in content["text"].splitlines() if line and "runs in the notebook" not in line]
+            found += [line for line in content["text"].splitlines() if line and not re.match(IN_NOTEBOOK, line)]
         elif content.get("data", {}).keys() == {"text/plain"}:
             found.append(content["data"]["text/plain"])
         elif kind.endswith("display_data"):

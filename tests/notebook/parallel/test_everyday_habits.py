@@ -126,7 +126,7 @@ def test_no_advice_loses_the_records_of_a_scorer(notebook, assume):
         (
             "import ipywidgets\nw = ipywidgets.IntSlider(7)",
             "out = [slow(w.value) for _ in 'ab']",
-            "read that",
+            "Read the values of 'w'",
             "Create",
         ),
         ("from scipy.stats import norm", "for n in (1, 2):\n  norm.rvs(size=n)", "work", "change"),

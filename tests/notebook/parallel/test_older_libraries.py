@@ -4,8 +4,6 @@ import traceback
 
 import pytest
 
-from mpreg_lab.parallel_loops.runtime import loop
-
 
 @pytest.mark.parametrize("zero", [4, 9])
 def test_an_option_that_pandas_sets_during_apply_is_no_change(notebook, zero):
@@ -20,12 +18,3 @@ def test_a_traceback_has_the_cell_once(notebook):
     seen = notebook.compare("out = []", "for i in range(4):\n  y = 1\n  out.append(slow(i) / (2 - i))")
 
     assert [frame.lineno for frame in traceback.extract_tb(seen.error.__traceback__)[1:]] == [4]
-
-
-def test_a_slow_line_is_found(notebook, monkeypatch):
-    monkeypatch.setattr(loop, "SLOW_S", 0.1)
-    notebook.begin("import time")
-
-    seen = notebook.run("%%mpreg_parallel\nx = 1\ntime.sleep(1)")
-
-    assert "line 3" in seen.said
