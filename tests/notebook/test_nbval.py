@@ -161,7 +161,7 @@ def test_a_saved_stage_is_any_expression_of_a_loop(code: str, name: str, is_stag
     new = SavedView("text/html", "")
     saved = SavedView("text/html", "", [Row(f"{name}[0] (t=1)", "done", "")])
 
-    leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source], has_raised=False)
+    leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source])
 
     assert (new.text() == saved.text()) == is_stage
 
