@@ -48,13 +48,14 @@ class Server:
         self._runtime = runtime
         self._token = token
         self.peak_bytes = 0
-        self._url = ""
-        while not self._url:
+        while True:
             if process.poll() is not None:
                 raise RuntimeError("the Jupyter server does not start")
             time.sleep(_LOOK_S)
-            with suppress(OSError, ValueError):  # The file exists before it has a content.
+            with suppress(OSError, ValueError):  # The file exists before it has a content, and before the port is open.
                 self._url = json.loads((runtime / f"jpserver-{process.pid}.json").read_text("utf-8"))["url"]
+                self.request("status")
+                break
 
     def request(self, path: str, body: object = None) -> Any:
         """Return the answer of the server's API."""

@@ -165,8 +165,8 @@ def _called(functions: list[FunctionType], references: list[Any], names: set[str
     called: list[FunctionType] = []
     while new := [each for each in functions if each not in needed or needed[each] in names]:
         called += new
+        functions = [each for each in functions if each in needed and needed[each] not in names]
         names.update(name for function in new for name in mentions(function.__code__).names)
-        functions = [each for each in functions if each in needed and each not in new]
     return called
 
 

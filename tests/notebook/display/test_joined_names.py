@@ -10,9 +10,10 @@ from tests.notebook.display.test_readable_graphs import texts_of
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
 FILES = f"""
-import importlib, pathlib, scipy.io
+import pathlib, scipy.io
 def meet(value):
-    importlib.import_module({meeting.__name__!r}).BOTH_STEPS.wait(60)
+    from {meeting.__name__} import BOTH_STEPS
+    BOTH_STEPS.wait(60)
     return value
 def store(path, n):
     scipy.io.netcdf_file(path, "w").close()
