@@ -103,6 +103,7 @@ def test_papermill_ends_at_an_exit_as_in_a_plain_cell(shops: Path, argument: str
 
 @pytest.mark.slow
 @pytest.mark.dask
+@pytest.mark.weekly
 def test_the_job_runs_in_its_directory_on_workers_of_dask_that_were_started_in_another(
     shops: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ):
@@ -124,6 +125,7 @@ def test_the_job_runs_in_its_directory_on_workers_of_dask_that_were_started_in_a
 
 @pytest.mark.slow
 @pytest.mark.dask
+@pytest.mark.weekly
 def test_workers_that_lack_the_directory_of_a_job_run_it_unless_it_uses_relative_paths(
     shops: Path, tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch
 ):

@@ -109,6 +109,7 @@ def test_each_model_is_held_by_a_node_of_its_own(run: Run):
         assert {run.record.steps[step].node for step in steps} == {node}  # type: ignore[index]  # names are plain
 
 
+@pytest.mark.weekly
 def test_the_same_seed_gives_the_same_report_in_processes_too(run: Run):
     where = {"data": ["penguins", "ensemble"], "models": ["linear-model", "forest-model", "neighbour-model"]}
 

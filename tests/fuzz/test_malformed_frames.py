@@ -280,7 +280,7 @@ def cases(count: int, seed: int) -> list[Case]:
     return found
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 async def test_ten_thousand_invalid_frames_are_answered_and_the_node_survives(door):
     todo = cases(COUNT, seed=1)
     refused = 0

@@ -194,6 +194,7 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.weekly
 def test_a_change_between_cells_replaces_the_template(cell: Cell, change: str):
     code, shown, expected, undo = CHANGES[change]
 

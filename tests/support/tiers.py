@@ -28,19 +28,23 @@ CENTRAL = (
     "cluster/cache/test_cache.py",
     "cluster/faults/test_faults.py",
     "cluster/futures/test_futures.py",
+    "cluster/processes/test_slow_link.py",
     "cluster/runs/test_rerun.py",
     "cluster/sending/test_placement.py",
     "cluster/test_local.py",
     "notebook/display/test_run_display.py",
     "notebook/lineage/test_cell_names.py",
+    "notebook/magics/test_load_cell.py",
     "notebook/magics/test_magics.py",
     "notebook/parallel/test_parallel_magic.py",
     "notebook/stages/test_items.py",
     "notebook/widgets/test_run_view.py",
     "notebook/workflow/test_placement.py",
     "notebook/workflow/test_plain_python.py",
+    "simulation/test_latency.py",
+    "simulation/test_load.py",
 )
-"""The files in those folders that count as unit tests: the ordinary use of clients, clusters and both magics."""
+"""The files in those folders that count as unit tests: the ordinary use of clients, clusters and the magics."""
 _MOST_WORKERS = 8
 """Each worker imports all libraries, and starts nodes of its own."""
 

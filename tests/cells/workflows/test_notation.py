@@ -89,7 +89,7 @@ def test_a_draft_has_step_names_with_lines_and_the_required_variables():
     assert repr(draft) == "Draft(rows, clean, scores, summary, report)"
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_a_text_with_thousands_of_lines_takes_seconds():
     text = "".join(f"x{i} = f(g(c), x{i + 1})\n" for i in range(4000)) + "x4000 = f()"
 

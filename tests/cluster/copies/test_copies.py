@@ -360,7 +360,7 @@ def test_a_stored_or_cached_memory_map_does_not_change_with_its_file(tmp_path):
         assert [run["s"].tolist() for run in cluster.runs] == [[1], [1]]
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_threads_can_copy_one_polars_frame_at_the_same_time():
     """In a process of its own, because the fault stops all threads."""
     script = (

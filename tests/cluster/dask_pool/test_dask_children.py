@@ -37,7 +37,7 @@ from mpreg_lab.workflow.notation import parse_workflow
 from tests.cluster.ledger import PATIENCE_S, Ledger
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.dask
+pytestmark = [pytest.mark.dask, pytest.mark.weekly]
 
 
 @pytest.fixture(scope="module")

@@ -31,7 +31,7 @@ from tests.cluster.dask_clusters import LARGE, crash, dask_cluster, stored, task
 from tests.cluster.ledger import PATIENCE_S, Ledger, first_hangs
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.dask
+pytestmark = [pytest.mark.dask, pytest.mark.weekly]
 
 
 @pytest.fixture(scope="module")

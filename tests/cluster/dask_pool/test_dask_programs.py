@@ -34,6 +34,7 @@ from tests.cluster.ledger import Ledger
 from tests.support.waiting import until
 
 pytestmark = [
+    pytest.mark.weekly,
     pytest.mark.dask,
     pytest.mark.slow,
     pytest.mark.filterwarnings("ignore::distributed.versions.VersionMismatchWarning"),  # The workers lack numpy.

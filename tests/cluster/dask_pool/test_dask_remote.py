@@ -335,6 +335,7 @@ def test_a_cached_step_shows_the_lines_that_it_has_logged(cell, capsys):
 
 
 @pytest.mark.parametrize("size_bytes", [50_000, 2 * MB])
+@pytest.mark.weekly
 def test_cached_results_are_only_uploaded_for_steps_that_run(remote, cluster, cell, size_bytes):
     text = pipeline(4, size_bytes)
     expected = cell(text, "out")
@@ -410,6 +411,7 @@ def test_a_final_result_comes_to_the_notebook_and_is_not_sent_back_for_a_later_c
     assert 2 * MB < sum(moved.values()) < 2.5 * MB
 
 
+@pytest.mark.weekly
 def test_cached_objects_of_the_notebook_are_not_sent_back(remote, cell):
     cell("@dataclasses.dataclass\nclass Box:\n    data: object\ndef make():\n    return Box(load(20, 2_000_000))")
     with remote.link.counting() as moved:
@@ -430,6 +432,7 @@ def test_brief_items_with_a_timeout_share_tasks(cluster):
 
 
 @pytest.mark.parametrize("stuck", ["while True: pass", "time.sleep(600)", "ctypes.PyDLL(None).sleep(600)"])
+@pytest.mark.weekly
 def test_only_the_stuck_item_of_a_batch_times_out_and_none_runs_twice(cell, tmp_path, stuck):
     ledger = Ledger(tmp_path / "ledger")
     cell(f"def work(n):\n    start()\n    if n == 150:\n        {stuck}\n    return n", start=ledger.start)

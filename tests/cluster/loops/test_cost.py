@@ -121,6 +121,7 @@ def lines() -> Iterator[Counter[str]]:
         cancelled_futures,
     ],
 )
+@pytest.mark.weekly
 def test_no_function_visits_all_steps_for_each_step(load, lines):
     count = 1000
     with LocalCluster(1, transport="ws") as cluster:
