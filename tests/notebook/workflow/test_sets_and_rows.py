@@ -236,6 +236,17 @@ def test_a_parallel_loop_keeps_the_order_of_the_sets_that_it_returns(notebook):
     assert notebook.ev("all(revenues(members) == totals for members, totals in pairs)")
 
 
+def test_a_loop_on_threads_keeps_the_order_of_the_sets_that_it_returns(notebook):
+    # The order of these numbers depends on their history, and not on the hash seed.
+    made = "members = set(range(0, 6144, 8))\n    members -= set(range(0, 6048, 8))"
+    said(notebook, f"def listed(_):\n    {made}\n    return members, list(members)")
+
+    said(notebook, "%%mpreg_parallel --always --threads\npairs = [listed(n) for n in range(4)]")
+
+    assert notebook.ev("all(list(members) == order for members, order in pairs)")
+    assert said(notebook, "%%mpreg_parallel --always --threads\nfound = [of_global(n) for n in range(4)]") == []
+
+
 @pytest.mark.parametrize("size", [1000, 1001])
 @pytest.mark.parametrize(
     "cell",

@@ -280,7 +280,7 @@ class Prepared:
 
     def ordered_set_in(self, values: list[tuple[str, Any]], code: Iterable[Any]) -> Reason | None:
         """Return why the work would get the order of a set in some values wrong. `code` has their classes."""
-        if self.context.on_threads or self.options.independent:
+        if self.options.independent:
             return None
         known = len(self._code_of_items.references)
         references = self._code_of_items.follow(*code).references[known:]
@@ -289,7 +289,8 @@ class Prepared:
             references += self._check.parts.references
         functions = list(filter(is_own_function, references))
         self._sets.add_functions(functions)
-        for name, value in (*values, *((function.__name__, function) for function in functions)):
+        given = (*values, *((function.__name__, function) for function in functions))
+        for name, value in () if self.context.on_threads else given:  # Threads get the originals, but return copies.
             self._sets.add_variable(name, sets_in([value]))
         uses = self._sets.uses()
         # The order of a set that the work makes only matters if the notebook receives a copy of it.
@@ -300,7 +301,7 @@ class Prepared:
             if any(isinstance(each, str) or (use.has_positions and each in returned) for each in use.origins)
         ]
         name = ast.unparse(uses[0].node) if uses else ""
-        text = f"uses the order of the set {name!r}, which differs in other processes"
+        text = f"uses the order of the set {name!r}, which differs in its copies"
         return Reason(0, text, variable=name) if name else None
 
     def _own_functions(self) -> list[FunctionType]:
