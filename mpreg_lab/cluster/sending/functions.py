@@ -225,14 +225,16 @@ class FunctionRegistry:
         self, name: FunctionName, placed: Registration, parts: Parts | None, handles: Sequence[Handle]
     ) -> None:
         todo: dict[Handle, Awaitable[None]] = {}
-        if name in self._versions.with_large_variables():
-            self._deleted.has_garbage = True
         if parts is not None:
             placed = replace(placed, as_sent=with_small_variables(placed.function, parts))
         packed = None
         if placed.is_lazy and parts is not None and self._large is not None:
             packed = self._large.with_packed_models(placed.function, parts)
         placed = replace(placed, with_packed_models=packed)
+        # Nodes use an unchanged model again. With PyTorch, a collection would stop each process for half a second.
+        is_reused = packed is not None and parts is not None and self._versions.hands_on_variables(name, parts)
+        if name in self._versions.with_large_variables() and not is_reused:
+            self._deleted.has_garbage = True
         sent = SentFunctions({name: placed})
         for handle in handles:
             if placed.belongs_on(handle.spec):

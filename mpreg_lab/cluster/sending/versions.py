@@ -38,6 +38,8 @@ class _Known:
     """Those of the last check, which can have been one of several functions."""
     large: tuple[Part, ...] = ()
     """Its large variables."""
+    has_helpers: bool = False
+    """Whether its variables lead to code, which can refer back to them."""
     mark: Mark | None = None
 
     def replaced(self) -> list[Part]:
@@ -73,6 +75,7 @@ class FunctionVersions:
         known.state, known.number = state, self._notes
         if parts is not None:
             known.mark = reassigned_since(None, parts).mark
+            known.has_helpers = any(part.fingerprint.references for part in parts.found if part.is_variable)
             known.large = tuple(
                 [part for part in large_parts(parts) if part.is_variable and part.current() is part.value]
             )
@@ -95,6 +98,14 @@ class FunctionVersions:
     def with_large_variables(self) -> list[FunctionName]:
         """Return the functions that were sent with large variables."""
         return [FunctionName(name) for name, known in self._known.items() if known.large]
+
+    def hands_on_variables(self, name: str, parts: Parts) -> bool:
+        """Whether the next version of a function has the same large variables, and no cycle keeps the last one."""
+        known = self._known.get(name)
+        if known is None or known.has_helpers:
+            return False
+        present = {(id(part.value), part.fingerprint.digest) for part in large_parts(parts)}
+        return all((id(part.value), part.fingerprint.digest) in present for part in known.large)
 
     def replaced(self, name: str) -> list[Part]:
         """Return the large variables of a function that no longer have the objects with which it was sent.

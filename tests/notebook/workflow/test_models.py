@@ -170,6 +170,24 @@ def test_an_unchanged_model_is_not_sent_again_and_a_changed_one_is(notebook: Not
     assert (notebook.names["found"], len(packs)) == (1505, 2)
 
 
+@only_processes
+@pytest.mark.parametrize(("between", "has_garbage"), [("pass", False), ("plain.weights[0] = 5", True)])
+def test_a_redefinition_causes_a_collection_only_if_it_leaves_a_model_behind(
+    notebook: Notebook, between: str, has_garbage: bool, monkeypatch
+):
+    deleted = notebook.names["cluster"]._registry._deleted
+    define = "def of_library(number):\n    return len(plain.layers) + number"
+    run(notebook.shell, f"import argparse\nplain = argparse.Namespace(**vars(model) | {{'probe': 0}})\n{define}")
+    notebook.workflow("found = of_library(1) @ 'here'")
+    monkeypatch.setattr(deleted, "_senders", 1)  # No collection begins, and resets the flag.
+    deleted.has_garbage = False
+
+    run(notebook.shell, f"{between}\n{define}")
+    notebook.workflow("found = of_library(1) @ 'here'")
+
+    assert (notebook.names["found"], deleted.has_garbage) == (21, has_garbage)
+
+
 def test_the_pack_of_a_model_stays_only_while_the_model_exists_and_for_a_limited_time():
     model = Counter[int]()
     recent = large_values._Recent((), None, Snapshots(), used_s=0.0, models=[weakref.ref(model)])
