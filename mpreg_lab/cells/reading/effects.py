@@ -956,7 +956,7 @@ class Reader:
 
     def _note_paths(self, call: LibraryCall, acts: Collection[Act]) -> None:
         effects = self._effects
-        is_indirect = call.origin.startswith("subprocess.") or catalog.runs_program(call.origin)
+        is_indirect = call.origin.startswith("subprocess.") or bool(catalog.runs_program(call.origin))
         effects.writes_file |= Act.WRITES_FILE in acts and not (is_indirect or conventions.writes_sql(call.name))
         effects.may_append |= Act.WRITES_FILE in acts and (is_indirect or may_append(call))
         for path in paths_of(call, acts):
