@@ -31,11 +31,11 @@ class _Library(NamedTuple):
     """An imported package.
 
     Attributes:
-        changed_s: When its file had last changed at the first look. None: it was gone.
+        identity: That of its file at the first look.
     """
 
     file: str
-    changed_s: float | None
+    identity: Hashable
 
 
 _libraries: dict[str, _Library | None] = {}
@@ -111,7 +111,7 @@ class LibraryVersions:
             return ""
         if not ours:
             library = _libraries[name]
-            is_replaced = library is not None and library.changed_s != _changed_s(library.file)
+            is_replaced = library is not None and library.identity != _identity_of(library.file)
             text = f"{name} was installed again after this process had imported it, so nodes can have another version"
             return text if is_replaced else ""
         if others := theirs - {ours, ""}:
@@ -144,7 +144,7 @@ def _library_named(name: str) -> _Library | None:
     if name in sys.stdlib_module_names or name == "mpreg_lab" or not is_library(name):
         return None
     file = getattr(getattr(sys.modules.get(name), "__spec__", None), "origin", None)
-    return _Library(file, _changed_s(file)) if type(file) is str and os.sep in file else None
+    return _Library(file, _identity_of(file)) if type(file) is str and os.sep in file else None
 
 
 def _folder_of(file: str) -> str:
@@ -159,6 +159,15 @@ def _changed_s(path: str) -> float | None:
         return status(path).st_ctime
     except OSError:
         return None
+
+
+def _identity_of(path: str) -> Hashable:
+    """Unlike `_changed_s`, this stays the same when uv links the file into another environment."""
+    try:
+        found = status(path)
+    except OSError:
+        return None
+    return found.st_ino, found.st_mtime_ns, found.st_size
 
 
 def _is_same_version(first: str, second: str) -> bool:

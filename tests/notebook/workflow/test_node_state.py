@@ -258,6 +258,9 @@ def test_a_library_that_states_no_version_is_named_if_it_is_replaced(notebook, i
     install("unstated", "1.0", stated="")
     notebook.begin("import unstated")
     assert "unstated" not in run(notebook, "cluster.submit(abs, 1).result()")[1]
+    # As uv does when it installs the library into another environment.
+    link = "import os\nos.link(unstated.__file__, unstated.__file__ + '.link')"
+    assert "unstated" not in run(notebook, f"{link}\ncluster.submit(abs, 1).result()")[1]
     install("unstated", "2.0", stated="")
 
     assert "unstated was installed again" in run(notebook, "cluster.submit(unstated.release).result()")[1]
