@@ -97,7 +97,7 @@ def _is_ignored(text: str, category: type[Warning], module: str, line: int) -> b
 
     for action, message, kind, place, number in tuple(current_filters()):
         if issubclass(category, kind) and number in (0, line) and matches(message, text) and matches(place, module):
-            return action == "ignore"
+            return bool(action == "ignore")
     return False
 
 

@@ -373,7 +373,12 @@ def _without_positions(function: ast.FunctionDef) -> Iterator[ast.AST]:
         fills = list(_calls_on(name, function, ("append", "extend")))
         known = harmless | {getattr(call.func, "value", None) for call in fills}
         if name in own and all(each in known for each in reads if each.id == name and each.lineno < end):
-            yield from (each for each in (*nodes, *fills) if getattr(each, "iter", each).lineno < end)
+            yield from (each for each in (*nodes, *fills) if _line_of(each) < end)
+
+
+def _line_of(node: Any) -> int:
+    """A level of a comprehension has no place of its own."""
+    return int(getattr(node, "iter", node).lineno)
 
 
 def _calls_on(name: str, tree: ast.AST, methods: Collection[str]) -> Iterator[ast.Call]:
