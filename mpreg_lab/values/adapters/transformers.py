@@ -75,8 +75,7 @@ def _state_of_backend(backend: Any) -> object:
     """Describe a native tokenizer. Reading all of its vocabulary would take as long as a call of a small model."""
     stages = backend.normalizer, backend.pre_tokenizer, backend.post_processor, backend.decoder
     model = backend.model
-    kind: Any = type(model)
-    is_counted = _has_known_methods(kind) and _count_replacements(type(backend))
+    is_counted = _has_known_methods(model.__class__) and _count_replacements(backend.__class__)
     options = [value for name in dir(model) if name[0] != "_" and not callable(value := getattr(model, name))]
     return (
         [None if stage is None else stage.__getstate__() for stage in stages],
