@@ -19,7 +19,7 @@ class Rest(NamedTuple):
         in_notebook: The statements up to the last such line.
         on_nodes: The statements after it.
         has_last: Whether the last statement of the cell is among them.
-        groups: Those of all these statements.
+        groups: The groups of the statements that are left.
     """
 
     versions: dict[str, str]

@@ -31,7 +31,7 @@ class _Library(NamedTuple):
     """An imported package.
 
     Attributes:
-        identity: That of its file at the first look.
+        identity: The inode, time and size that its file had at the first look. None: the file was gone.
     """
 
     file: str

@@ -197,7 +197,8 @@ def _per_node(error: BaseException) -> list[str]:
     """Show how a step gets a value that cannot be sent. nbval compares the message of an error, and not these lines."""
     is_refusal = isinstance(error, UnserialisableArgumentError | FunctionError | NotationError)
     text = str(error)
-    is_bare_lock = re.search(r"argument [^\s.]+ of \S+ is a lock", text)  # That of a client is an attribute.
+    # The lock of a client is one of its attributes, so the path to it has a dot.
+    is_bare_lock = re.search(r"argument [^\s.]+ of \S+ is a lock", text)
     return ["", _PER_NODE] if is_refusal and "cannot be sent to" in text and not is_bare_lock else []
 
 

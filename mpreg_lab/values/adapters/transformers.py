@@ -22,7 +22,7 @@ _KNOWN_METHODS = frozenset(
         *("tokenize", "train", "train_from_iterator"),
     )
 )
-"""Those of native tokenizers and their models. Another one might change a vocabulary, which is then read each time."""
+"""The methods of native tokenizers and their models. If a class has any other, its vocabulary is read each time."""
 
 _last_replacement = object()
 
