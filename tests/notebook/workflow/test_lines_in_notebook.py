@@ -10,7 +10,7 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import Run
 from mpreg_lab.cluster.local import running_clusters
-from mpreg_lab.errors import NotationError, WorkflowError
+from mpreg_lab.errors import MagicError, NotationError, WorkflowError
 from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from tests.notebook.magics import test_magics
@@ -331,6 +331,32 @@ def test_only_a_value_that_is_needed_makes_its_line_run_again(notebook):
     assert "once more" not in in_loop.stdout
     assert "line 3 must run once more" in assigned.stdout
     assert run(notebook, "store.saved, len(list(it)), pid != os.getpid()") == ([1, 1], 2, True)
+
+
+UNLOADABLE = """
+def load_away_from(pid):
+    if os.getpid() == pid:
+        raise RuntimeError("not in the notebook")
+    return Remote(pid)
+class Remote:
+    def __init__(self, pid): self.pid = pid
+    def __reduce__(self): return load_away_from, (self.pid,)
+def remote(pid): return Remote(pid)
+home, up = os.getpid(), abs
+"""
+
+
+@pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
+def test_a_result_that_cannot_be_loaded_is_made_again_or_stops_the_cell(notebook):
+    run(notebook, UNLOADABLE)
+
+    with pytest.raises(MagicError, match="not run line 3, because 'up'"):
+        execute(notebook, "up = remote(home) | retries(1)\nstore.save(up.pid)")
+    assert run(notebook, "store.saved") == []
+
+    shown = execute(notebook, "up = remote(home)\nstore.save(up.pid)")
+    assert "line 2 must run once more" in shown.stdout
+    assert run(notebook, "store.saved") == [os.getpid()]
 
 
 def test_each_rerun_says_that_it_leaves_out_the_lines_below_the_steps(notebook):

@@ -171,12 +171,15 @@ def test_an_unchanged_model_is_not_sent_again_and_a_changed_one_is(notebook: Not
 
 
 @only_processes
-@pytest.mark.parametrize(("between", "has_garbage"), [("pass", False), ("plain.weights[0] = 5", True)])
+@pytest.mark.parametrize(
+    ("number", "between", "has_garbage"),
+    [("number", "pass", False), ("number", "plain.weights[0] = 5", True), ("same(number)", "pass", True)],
+)
 def test_a_redefinition_causes_a_collection_only_if_it_leaves_a_model_behind(
-    notebook: Notebook, between: str, has_garbage: bool, monkeypatch
+    notebook: Notebook, number: str, between: str, has_garbage: bool, monkeypatch
 ):
     deleted = notebook.names["cluster"]._registry._deleted
-    define = "def of_library(number):\n    return len(plain.layers) + number"
+    define = f"def same(x): return x\ndef of_library(number):\n    return len(plain.layers) + {number}"
     run(notebook.shell, f"import argparse\nplain = argparse.Namespace(**vars(model) | {{'probe': 0}})\n{define}")
     notebook.workflow("found = of_library(1) @ 'here'")
     monkeypatch.setattr(deleted, "_senders", 1)  # No collection begins, and resets the flag.
