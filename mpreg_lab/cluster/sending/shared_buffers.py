@@ -44,7 +44,9 @@ def in_shared_memory(given: Sequence[_Buffer], least_bytes: int) -> list[_Buffer
     new = [number for number in range(len(buffers)) if number not in placed]
     groups = [[number] for number in new if len(given[number]) >= SHARED_BYTES]
     small = [number for number in new if len(given[number]) < SHARED_BYTES]
-    if small and sum(len(given[number]) for number in small) >= least_bytes:
+    # The known ones count too, so that it does not depend on other values whether this one is shared.
+    small_bytes = sum(len(buffer) for buffer in given if len(buffer) < SHARED_BYTES)
+    if small and small_bytes >= least_bytes:
         groups.append(small)
     with suppress(NoRoomError):
         for group in groups:

@@ -158,6 +158,27 @@ def test_equal_variables_of_a_function_are_shared_but_stay_apart(processes, coun
     assert (first[1], second[1]) == (count, count)
 
 
+def test_small_variables_are_shared_although_another_function_has_some_of_them(processes):
+    common, one, other = (np.full(100_000, value) for value in (2.0, 3.0, 4.0))
+
+    def earlier():
+        return overwrite(common), overwrite(one)
+
+    def later():
+        return overwrite(common), overwrite(other)
+
+    found = []
+    for function in (earlier, later):
+        processes.register(function)
+        run = processes.run(Workflow([Step(n, function.__name__, node=n) for n in "ab"]))
+        assert run["a"] == run["b"]
+        found.append(run["a"])
+
+    assert found[0][0] == found[1][0]
+    assert [total for _, total in found[1]] == [200_000, 400_000]
+    assert all(memory for memory, _ in found[1])
+
+
 def test_a_variable_that_has_changed_at_its_end_is_written_again_and_its_memory_is_released(processes):
     values = np.ones(8 * COUNT + 3, "u1")
 
