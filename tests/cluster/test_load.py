@@ -161,11 +161,12 @@ def test_a_request_leaves_less_than_200_bytes(cluster, monkeypatch, is_workflow)
     bytes_after(100)
     tracemalloc.start()
     try:
-        before, after = bytes_after(100), bytes_after(500)
+        # The closed connections of a test keep about 75 kB for some seconds, however many requests it has.
+        before, after = bytes_after(100), bytes_after(2_000)
     finally:
         tracemalloc.stop()
 
-    assert (after - before) / 500 < 200
+    assert (after - before) / 2_000 < 200
 
 
 @pytest.mark.parametrize(
