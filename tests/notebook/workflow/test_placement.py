@@ -215,7 +215,7 @@ def size_of(holder):
 def both(a, b):
     return a + b.size
 """
-LEFT = "left = queue, list(items), list(pairs), int(rng.integers(100)), memo"
+LEFT = "left = queue, list(items), list(pairs), int(rng.integers(100)), memo\ndatabase.close()"
 
 
 @pytest.mark.parametrize(

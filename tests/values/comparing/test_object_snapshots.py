@@ -65,7 +65,7 @@ model.seen.add(2)
 model.recent.append(2)
 model.slotted.size = 2
 model.weights[299, 17] = 2
-model.weights.shape = -1
+model.weights.resize(90_000, refcheck=False)
 model.strided[2] = 2
 model.cells[0].append(2)
 model.table.loc[0, "a"] = 5
