@@ -89,6 +89,23 @@ iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
 is_left_alone = _fact("builtins pathlib")
 """The iterators of the first modules leave the objects of the second packages alone, as `KFold.split` does."""
 
+is_self_contained = _fact(
+    """_?(abc|array|ast|base64|binascii|bisect|blake2|builtins|bz2|cmath|collections|contextlib|copy|copyreg|csv)
+    _?(dataclasses|datetime|decimal|difflib|enum|fnmatch|fractions|functools|genericpath|glob|gzip|hashlib|heapq|io)
+    _?(itertools|json|logging|lzma|math|numbers|operator|os|pathlib|pprint|random|re|reprlib|shutil|statistics|string)
+    _?(struct|textwrap|thread|threading|time|tomllib|types|typing|unicodedata|uuid|warnings|zipfile|zlib|zoneinfo)
+    (posix|nt)(path)? __future__ mpreg_lab pytz (sentence_)?transformers tokenizers"""
+)
+"""The packages that keep their state in their objects, or in settings that nodes follow, except for the next two.
+Only a line that uses no others becomes a step above a line in the notebook."""
+asks_process = _fact("__subclasses__ environ putenv chdir umask get_ipython [gs]etcontext defaultdict")
+"""By the last name: what is not the same on a node, or whose changes do not come back from it."""
+sets_up_process = _fact(
+    r""".*(register_(dialect|error)|field_size_limit|setrecursionlimit|set_int_max_str_digits) codecs\.register
+    .*random\.set_?state"""
+)
+"""As a cell writes them: calls that change these packages, and that nodes do not follow."""
+
 # --- which calls write, and which read files ---
 
 writes_file = _fact(
@@ -240,7 +257,10 @@ def system_of(name: str) -> str:
     return next((system for system, matches in _SYSTEMS.items() if matches(start)), "")
 
 
-_SCIENTIFIC = (only_computes, is_familiar, is_known, is_observed, has_plain_containers, holds_no_paths)
+_SCIENTIFIC = (
+    *(only_computes, is_familiar, is_known, is_observed),
+    *(has_plain_containers, holds_no_paths, is_self_contained),
+)
 
 LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     # Data and models
@@ -257,6 +277,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (parses_dates, r"numpy\..*datetime64"),
         (of_generator, r"numpy\.random\.(.*\.)?(?!default_rng)[a-z_]+"),
         (of_numbers, "numpy"),
+        (asks_process, "seterr set_printoptions"),
         (of_tables, r"numpy\..*"),
         (returns_views, r"numpy\.split"),
     ),
@@ -272,15 +293,19 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (parses_dates, r"pandas\..*(Timestamp|Period|to_datetime|date_range|period_range|datetime64)"),
         (sets_format, r"pandas\..*((re)?set_option|options.*)"),
         (of_tables, r"pandas\..*"),
+        (asks_process, "(re)?set_option"),
+        (asks_process, "read_pickle"),  # A node lacks the notebook's classes under their names.
+        (sets_up_process, r".*register_\w+_(accessor|dtype)"),
     ),
     "polars": (
         *(*_SCIENTIFIC, opens_named_files, has_lazy_tables),
         (writes_file, "sink_.*"),
         (takes_connection, "read_database(_uri)? write_database"),
         (sets_format, r"polars\..*Config.*"),
+        (sets_up_process, r".*register_\w+_namespace"),
     ),
     "pyarrow": (
-        *(only_computes, is_observed, holds_no_paths, has_lazy_tables),
+        *(only_computes, is_observed, holds_no_paths, has_lazy_tables, is_self_contained),
         (leaves_results, r"pyarrow\..*set_(cpu|io_thread)_count"),
         (reads_unseen, "open_input_(file|stream) get_file_info"),
     ),
@@ -300,17 +325,21 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (keeps_arguments, r"sklearn\.(metrics|model_selection|inspection|feature_selection)\.[a-z\d_.]+"),
         (keeps_arguments, r"sklearn\..*Display\.from_(predictions|estimator)"),
         (exports_file, "dump_svmlight_file"),
+        (asks_process, "set_config"),
         (exports_to_given_file, "export_graphviz"),
         (describes_model, r"sklearn\..*\.([A-Z]\w*|make_pipeline)"),
         (iterates_only, r"sklearn\.model_selection(\..*)?"),
     ),
-    "imblearn": (only_computes, forgets_fits, (takes_long, "fit_resample")),
-    "xgboost lightgbm": (only_computes, forgets_fits, (exports_to_given_file, "dump_model")),
+    "imblearn": (only_computes, is_self_contained, forgets_fits, (takes_long, "fit_resample")),
+    "xgboost lightgbm": (only_computes, is_self_contained, forgets_fits, (exports_to_given_file, "dump_model")),
     "statsmodels": (
-        *(only_computes, is_familiar, is_known),
+        *(only_computes, is_familiar, is_known, is_self_contained),
         (keeps_arguments, r"statsmodels\..*\.(adfuller|kpss|p?acf|durbin_watson|anova_lm|variance_inflation_factor)"),
     ),
-    "torch": (is_known, has_plain_length, (of_generator, r"torch\.(?!cuda\.|backends\.|use_deterministic).*")),
+    "torch": (
+        *(is_known, has_plain_length, is_self_contained),
+        (of_generator, r"torch\.(?!cuda\.|backends\.|use_deterministic).*"),
+    ),
     "keras tensorflow": ((of_generator, r"(keras|tensorflow)\..*"),),
     "networkx": (
         only_computes,
@@ -318,7 +347,8 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (sets_on_argument, r"networkx\..*set_\w+_attributes"),
     ),
     "skimage imageio": (only_computes, (exports_file, "(m?im|m?vol)save (mim|m?vol)write get_writer")),
-    "sympy shapely bs4 dateutil": (only_computes,),
+    "sympy shapely bs4": (only_computes,),
+    "dateutil": (only_computes, is_self_contained),
     # Files
     "xarray": (only_computes, opens_files_natively, (writes_file, "to_(netcdf|zarr)")),
     "geopandas": (only_computes, opens_files_natively, (writes_file, "to_file"), (takes_connection, r"\w+_postgis")),
@@ -359,12 +389,12 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
     "plotly bokeh": (needs_notebook, (of_widgets, r"(plotly|bokeh)\..*")),
     "ipywidgets": (needs_notebook, has_local_objects, (of_widgets, r"ipywidgets\..*")),
     "tqdm": (
-        *(only_computes, is_observed, iterates_only, needs_notebook, has_local_objects),
+        *(only_computes, is_observed, iterates_only, needs_notebook, has_local_objects, is_self_contained),
         (of_cheap, r"tqdm\..*"),
         (sets_process, r"tqdm\..*\.pandas"),
     ),
     "IPython": (
-        *(is_observed, needs_notebook),
+        *(is_observed, needs_notebook, is_self_contained),
         (only_computes, r"IPython\..*display.*"),
         (of_cheap, r"IPython\..*display.*"),
         (of_frontend, r"IPython\..*\.(clear_output|update_display) ipykernel.*\.(raw_)?input"),

@@ -23,7 +23,7 @@ from mpreg_lab.values.packing.blame import is_plain, is_serialisable
 
 from .brief_code import is_brief
 from .flow import Flow, Statement
-from .process_state import uses_process_state
+from .process_state import is_self_contained
 from .uses import accumulates
 
 _STAYS_ON_NODE = frozenset((Trait.LOCAL, Trait.ITERATOR, Trait.ADVANCED, Trait.FIGURE, Trait.WIDGET))
@@ -66,14 +66,22 @@ class Division:
         flow: That of the cell.
         statements: Its statements as they are written, from a flow that has them all in the notebook.
         with_options: The lines that must be steps.
+        has_own_setup: See that function of `process_state.py`.
 
     Attributes:
         reasons: Why statements need the notebook, by their lines.
     """
 
     def __init__(
-        self, flow: Flow, statements: Sequence[Statement], namespace: Mapping[str, object], with_options: set[int]
+        self,
+        flow: Flow,
+        statements: Sequence[Statement],
+        namespace: Mapping[str, object],
+        with_options: set[int],
+        *,
+        has_own_setup: bool,
     ) -> None:
+        self._has_own_setup = has_own_setup
         self._statements = statements
         self._with_options = with_options
         self.reasons: dict[int, str] = {}
@@ -131,9 +139,9 @@ class Division:
             # Nodes on threads would share such a value, but a connection may belong to the notebook's thread.
             return isinstance(values[name], ModuleType) or is_serialisable(values[name])
 
-        kept = {each.node.lineno for each in flow.here if not has_work(each.node) and uses_process_state(each, {})}
+        kept = self._of_unknown_state(stretch, flow, values)
         for step in [each for each in flow.steps if each.node.lineno not in self._with_options]:
-            of_notebook = {name for name in (*step.inputs, *step.late) if not step.inputs.get(name)} & values.keys()
+            of_notebook = _taken_from(values, step)
             leaves_behind = any(
                 not _STAYS_ON_NODE.isdisjoint(each.traits)
                 for name in used_below & step.outputs.keys()
@@ -148,7 +156,6 @@ class Division:
                 or any(_has_identity(values[name]) for name in of_notebook & attached)
                 or not all(map(can_send, of_notebook))
                 or _changes_original(step, flow, of_notebook, values)
-                or uses_process_state(step, {name: values[name] for name in of_notebook})
             ):
                 kept.add(step.node.lineno)
         if kept and not kept & {each.node.lineno for each in stretch}:
@@ -160,6 +167,19 @@ class Division:
         """Return the variables that the lines below a stretch, or their functions, name."""
         below = self._statements[stretch[-1].position + 1 :]
         return {name for each in below for name in (*each.effects.reads, *each.late)}
+
+    def _of_unknown_state(self, stretch: Sequence[Statement], flow: Flow, values: Mapping[str, object]) -> set[int]:
+        """Return the lines that may depend on the notebook's process. Those between lines with options cannot stay."""
+        forced = range(min(self._with_options, default=0), max(self._with_options, default=-1) + 1)
+        lines = {each.node.lineno for each in stretch} - {*forced}
+        statements = [each for each in (*flow.here, *flow.steps) if each.node.lineno in lines]
+        if not self._has_own_setup:
+            statements = [
+                each
+                for each in statements
+                if not is_self_contained(each, {name: values[name] for name in _taken_from(values, each)})
+            ]
+        return {each.node.lineno for each in statements}
 
     def _take_needs(self, flow: Flow) -> None:
         last = flow.here[flow.rules.here - 1].node.lineno
@@ -176,6 +196,12 @@ class Division:
             if each.node.lineno in self.reasons or not names.isdisjoint(each.effects.reads):
                 names.update(each.effects.assigns)
         return names
+
+
+def _taken_from(values: Mapping[str, object], statement: Statement) -> set[str]:
+    """Return the variables of the notebook that a statement or its functions read."""
+    names = (*statement.inputs, *statement.effects.reads, *statement.late)
+    return {name for name in names if not statement.inputs.get(name)} & values.keys()
 
 
 def _has_identity(value: object) -> bool:

@@ -12,9 +12,11 @@ from collections.abc import Callable, Sequence
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.dividing import Division, has_work, may_divide
 from mpreg_lab.cells.workflows.flow import Flow, Statement
+from mpreg_lab.cells.workflows.process_state import has_own_setup
 from mpreg_lab.cells.workflows.rewriting import statements_of
 from mpreg_lab.cells.workflows.set_orders import SetOrders
 from mpreg_lab.cells.workflows.syntax import Source
+from mpreg_lab.earlier_cells import texts_of
 from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.display.run_display import displays_of, show_end
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
@@ -73,7 +75,9 @@ def _divided(read: ReadCell, with_options: set[int]) -> DividedCell | None:
     except NotationError:  # The notebook cannot run the lines below.
         return None
     assert whole.flow is not None
-    division = Division(flow, whole.flow.here, namespace, with_options)
+    division = Division(
+        flow, whole.flow.here, namespace, with_options, has_own_setup=has_own_setup(texts_of(namespace))
+    )
     stretch = division.stretch()
     if not stretch or stretch[0].node.lineno > flow.here[flow.rules.here - 1].node.lineno:
         return None

@@ -162,10 +162,19 @@ def with_generators(value: Any) -> tuple[Fingerprint, list[Any]]:
     """Like `only_references`, and also return the random generators in a value, except the global ones of libraries."""
     if type(value) in CONSTANTS or type(value) in (FunctionType, ModuleType):
         return only_references(value), []
-    finder = _GeneratorFinder()
-    if (kept := readings_of(value)) is not None:
-        return kept.get(with_generators, lambda: (finder.read(value), finder.generators), with_arrays=False)
-    return finder.read(value), finder.generators
+
+    def read() -> tuple[Fingerprint, list[Any]]:
+        found, generators = with_objects(value, is_generator_class)
+        return found, [each for each in generators if all(each is not own for own in library_generators().values())]
+
+    kept = readings_of(value)
+    return read() if kept is None else kept.get(with_generators, read, with_arrays=False)
+
+
+def with_objects(value: Any, is_wanted: Callable[[type], bool]) -> tuple[Fingerprint, list[Any]]:
+    """Like `only_references`, and also return the objects of some classes in a value. Their parts are not read."""
+    finder = _Finder(is_wanted)
+    return finder.read(value), finder.objects
 
 
 def modifiable_in(value: Any) -> dict[int, object]:
@@ -468,24 +477,23 @@ class _Reader:
         return combined(described, arrays.digest_of_bytes(numpy, array) if self._reads_data else digest_of(b""))
 
 
-class _GeneratorFinder(_Reader):
-    """Collects random generators, and reads no data."""
+class _Finder(_Reader):
+    """Collects the objects of some classes, and reads no data."""
 
-    def __init__(self) -> None:
+    def __init__(self, is_wanted: Callable[[type], bool]) -> None:
         super().__init__(reads_data=False)
-        self.generators: list[Any] = []
-        self._is_generator: Callable[[type], bool] = functools.cache(is_generator_class)
+        self.objects: list[Any] = []
+        self._is_wanted: Callable[[type], bool] = functools.cache(is_wanted)
 
     def _of_group(self, items: list[Any]) -> bytes:
-        if self._is_generator(type(items[0])):
+        if self._is_wanted(type(items[0])):
             return _joined(*map(self._of, items))
         return super()._of_group(items)
 
     def _of_object(self, value: Any, kind: type) -> bytes:
-        if not self._is_generator(kind):
+        if not self._is_wanted(kind):
             return super()._of_object(value, kind)
-        if not any(value is each for each in library_generators().values()):
-            self.generators.append(value)
+        self.objects.append(value)
         return b""
 
 

@@ -162,6 +162,39 @@ def rate():
     connection.close()
     return found
 def padded(rows, extra=[0]): return rows + extra
+import collections, mimetypes
+mimetypes.add_type("text/x-sales", ".sales")
+class Tickets:
+    last = 0
+    @property
+    def next(self):
+        self.last += 1
+        return self.last
+class Guest:
+    everyone = []
+    def __init__(self, n):
+        self.everyone.append(n)
+tickets, counts, sample = Tickets(), collections.defaultdict(int), pd.DataFrame({"tags": [["a"], ["b"]]})
+positions = {id(each): n for n, each in enumerate(sample.tags)}
+def tag(tags):
+    tags.append("new")
+    return len(tags)
+def call(rows, name): getattr(rows, name)()
+def log_in(user): os.environ["SHOP_USER"] = user
+def widen(): pd.options.display.max_colwidth = 77
+def number():
+    import ticket_office
+    return ticket_office.take()
+def register_guest(n): return n
+register_guest(0)
+def words(n):
+    found = []
+    found.append(os.getpid())
+    return found
+def with_place(table):
+    table = table.copy()
+    table.loc[:, "id"] = os.getpid()
+    return table
 """
 TICKET_OFFICE = """
 last, seats = 0, {}
@@ -184,6 +217,19 @@ WITH_STATE = {
     "x = functools.reduce(lambda value, stage: stage(value), stages, rows)": "rows == [1, 2, 3]",
     "x = chain.names()": "x == list(chain.shops)",
     "x = rate()": "x == 2",
+    "x = mimetypes.guess_type('may.sales')[0]": "x == 'text/x-sales'",
+    "x = [number() for _ in rows]": "x == [4, 5, 6]",
+    "x = [tickets.next for _ in rows]": "x == [1, 2, 3] and tickets.last == 3",
+    "x = list(map(Guest, rows))": "Guest.everyone == [3, 1, 2]",
+    "x = pd.Series(rows).map(counts).sum()": "len(counts) == 3",
+    "x = sample.tags.map(id).map(positions).tolist()": "x == [0, 1]",
+    "x = sample.tags.apply(tag).sum()": "sample.tags[0] == ['a', 'new']",
+    "x = call(rows, 'sort')": "rows == [1, 2, 3]",
+    "x = log_in('teacher')": "os.environ.pop('SHOP_USER', '') == 'teacher'",
+    "x = widen()": "(pd.options.display.max_colwidth, pd.reset_option('display.max_colwidth'))[0] == 77",
+    # These are steps.
+    "x = pd.Series(rows).apply(words).sum()": "os.getpid() not in x",
+    "x = pd.DataFrame({'n': rows}).pipe(with_place).id.tolist()": "os.getpid() not in x",
     "x = padded(rows), place(0)": "x[0] == [3, 1, 2, 0] and x[1] != os.getpid()",
 }
 
@@ -192,7 +238,7 @@ WITH_STATE = {
 def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook, tmp_path, monkeypatch):
     (tmp_path / "ticket_office.py").write_text(TICKET_OFFICE)
     monkeypatch.syspath_prepend(tmp_path)
-    run(notebook, f"import ticket_office\n{STATE}")
+    notebook.run_cell(f"import ticket_office\n{STATE}", store_history=True).raise_error()
     wrong = []
 
     for text, expected in WITH_STATE.items():
