@@ -51,7 +51,7 @@ NOTES = (
     rf".*{SEED_WARNING}",
     r".*CopyWarning: .* uses the order of the set .*\n  ",
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
-    rf"{_PLACE} run the lines? in a plain cell, or use %%mpreg_parallel",
+    rf"{_PLACE} [Rr]un the lines? in a plain cell",
     rf"{_PLACE} may be a view of '\w+' in Python, but is a copy here",
     r"line \d+ writes a file, even if the check in line \d+ fails\. ",
     r"Steps call the cluster's function '.*', which (?:differs|may differ) from ",

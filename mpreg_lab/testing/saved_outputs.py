@@ -62,6 +62,8 @@ PATTERNS = {
     r"(?<=restart it) where the cluster was started(?=: cluster)|(?<=coordinated the run has ended) \(\S+\)": "",
     r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
     r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
+    r"(has not come back from its node\.) Run the cell [^<\n]*": r"\1",
+    r"(?<=the items of their inner loops)\. To run them at once, use more nodes with slots=1": "",
     r"(characters\. To see all output): .*": r"\1",
 }
 """Regular expressions and their replacements."""

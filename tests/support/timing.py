@@ -20,7 +20,11 @@ _THRESHOLDS = {
     },
     "loops stay on nodes": {"parallel_loops.runtime.running.dispatch._JUDGED_AFTER_S": _NEVER_S},
     "loops are brief": {"parallel_loops.runtime.loop.SLOW_S": _NEVER_S},
-    "loops are slow": {"parallel_loops.runtime.loop.SLOW_S": 0, "parallel_loops.runtime.loop.WORTH_ADVICE_S": 0},
+    "loops are slow": {
+        "parallel_loops.runtime.loop.SLOW_S": 0,
+        "parallel_loops.runtime.loop.WORTH_ADVICE_S": 0,
+        "parallel_loops.runtime.running.parallel_run.WORTH_ADVICE_S": 0,
+    },
     "imports are brief": {"cluster.processes._SLOW_S": float("inf")},
     "imports are slow": {"cluster.processes._SLOW_S": 0},
 }

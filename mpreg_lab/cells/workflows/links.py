@@ -357,7 +357,7 @@ class Links:
             self._messages[name, other] = (
                 f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
                 f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
-                "would change too. Run the line in a plain cell, or use %%mpreg_parallel"
+                "would change too. Run the line in a plain cell"
             )
 
     def _keep_parts(self, name: str, places: list[tuple[Any, Path | None]], *, is_inside: bool) -> bool:

@@ -21,7 +21,7 @@ from .left_seeds import left_seeds
 from .observed import Observed, Place
 from .uses import Holder, Use, subject_for
 
-_ELSEWHERE = "run the line in a plain cell, or use %%mpreg_parallel"
+_ELSEWHERE = "or run the line in a plain cell"
 _MOVED = "generator"
 """Results that 0.7.0 has cached have this finding for both a seed and a draw."""
 

@@ -46,7 +46,7 @@ _ON_THREADS = (
 )
 _IN_SLOTS = (
     "with seed=, the items on one node take turns, because its process has only one global generator of each library. "
-    "So do the items of their inner loops. To run them at once, use more nodes with slots=1"
+    "So do the items of their inner loops"
 )
 _ASYNC = (
     "seed= cannot seed the global generators for an async function, because its calls take turns on one thread. "

@@ -7,6 +7,7 @@ from functools import lru_cache, partial
 from types import BuiltinFunctionType, FunctionType, MethodType
 from typing import Any
 
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.copies.closures import values_of
 from mpreg_lab.values.copies.originals import needs_no_copy
@@ -15,8 +16,6 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.wrappers import layers_of, name_of
 
-_LEAST_S = 0.15
-"""Copies that have taken less processor time on a node are not worth a notice."""
 _SHARE = 0.25
 _METHODS = (BuiltinFunctionType, MethodType)
 
@@ -40,7 +39,7 @@ class CopyCosts:
         self._processor_s += processor_s
         # The longest does not count, because it may have been a run of the garbage collector.
         self._longest_s = max(self._longest_s, processor_s)
-        if self._is_told or self._processor_s - self._longest_s < _LEAST_S:
+        if self._is_told or self._processor_s - self._longest_s < WORTH_ADVICE_S:
             return False
         self._is_told = self._elapsed_s > _SHARE * (ended_s - self._first_s)
         return self._is_told

@@ -207,7 +207,7 @@ class DividedCell:
             # The variable may still have its value of an earlier execution.
             raise MagicError(
                 f"the notebook has not run {steps.cell.left_out}, because {listed(map(repr, lost), 8)} has not come "
-                "back from its node. Run the cell with %%mpreg_parallel, which keeps all values in the notebook"
+                "back from its node. Run the cell without the magic"
             )
         return shown
 

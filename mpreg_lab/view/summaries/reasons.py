@@ -6,6 +6,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
 from datetime import UTC, datetime
 
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.workflow.cache_notes import ALWAYS_RUNS, CacheNote, ReasonKind
@@ -16,7 +17,6 @@ from .failures import name_of
 
 _MOST_REASONS = 4
 _MOST_LINES = 20
-_COSTLY_S = 1.0
 _NOTABLE_S = 0.1
 """The header omits a saved time that is shorter."""
 
@@ -105,7 +105,8 @@ def _outdated(record: RunRecord, notes: Mapping[StepName, CacheNote]) -> list[st
 
 def _keeping_was_costly(record: RunRecord) -> bool:
     table = record.table
-    if record.duration_s is None or (kept_s := sum([each.kept_s for each in table.usage.copy().values()])) < _COSTLY_S:
+    kept_s = sum([each.kept_s for each in table.usage.copy().values()])
+    if record.duration_s is None or kept_s < WORTH_ADVICE_S:
         return False
     times = zip(table.started_s, table.ended_s, strict=False)
     overhead_s = sum([each.overhead.total_s for each in table.usage.copy().values()])

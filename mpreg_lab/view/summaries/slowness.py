@@ -12,6 +12,8 @@ _PARALLEL = 1.5
 """From this average number of running steps, a run counts as parallel."""
 _WAITING_SHARE = 0.1
 """An item that computes for less than this share of its time counts as waiting."""
+_OWN_THREADS = "threads"
+"""The node of a loop with `threads=True`, which stays there on any cluster."""
 
 
 class Slowness(NamedTuple):
@@ -100,7 +102,7 @@ def _ran_s(table: StepTable, row: int) -> float:
 def _took_turns(table: StepTable, span_s: float, ran_s: float) -> Slowness | None:
     """Several steps ran at once in one process, which used a single processor all the time."""
     measured = {row: usage for row, usage in table.usage.items() if usage.cpu_s is not None}
-    if _has_several_processes(table):
+    if _has_several_processes(table) or _OWN_THREADS in table.node:
         return None
     cpu_s = sum(usage.cpu_s or 0.0 for usage in measured.values())
     other_s = ran_s - sum(_ran_s(table, row) for row in measured)

@@ -227,8 +227,8 @@ def test_a_result_that_cannot_be_pickled_fails_its_step_whatever_is_kept(cluster
 def test_the_header_names_the_option_if_keeping_results_was_costly(cluster):
     kept, discarded = (cluster.run(chain("records", keep)).record for keep in ("all", "returned"))
     assert (kept.steps["a"].usage.kept_s > 0, discarded.steps["a"].usage.kept_s) == (True, 0)
-    kept.table.started_s[:], kept.table.ended_s[:] = [0.0, 5.0], [5.0, 10.0]
 
-    for kept_s, is_named in ((1.5, False), (2.5, True)):
+    for kept_s, steps_s, is_named in ((2.5, 10.0, False), (3.5, 20.0, False), (3.5, 10.0, True)):
+        kept.table.started_s[:], kept.table.ended_s[:] = [0.0, 5.0], [5.0, steps_s]
         kept.table.usage.update({0: Usage(kept_s=kept_s), 1: Usage()})
         assert ("--keep returned" in reasons_line(kept)) == is_named

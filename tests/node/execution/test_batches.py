@@ -20,6 +20,7 @@ from mpreg_lab import LocalCluster, current_step, parallel_map
 from mpreg_lab.client.loop import adding
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.node.entry.run_batches import LargeInRanges
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.values.items import MOST_BYTES
 from tests.promises.ways import WAYS, forced
 
@@ -269,6 +270,16 @@ SLOW_TO_COPY = """
 """
 
 
+@pytest.fixture
+def _early_advice(process):
+    """Let the node name copies that have taken a fraction of a second."""
+    setting = "from mpreg_lab.node.loops import copy_costs; copy_costs.WORTH_ADVICE_S = {}"
+    process.submit(exec, setting.format(0.15), {}).result()
+    yield
+    process.submit(exec, setting.format(WORTH_ADVICE_S), {}).result()
+
+
+@pytest.mark.usefixtures("_early_advice")
 @pytest.mark.parametrize("way", WAYS[1:])
 def test_costly_copies_are_named_once_and_share_values_saves_them(process, define, shown, way):
     work = define(SLOW_TO_COPY, time=time)
@@ -287,6 +298,7 @@ def test_costly_copies_are_named_once_and_share_values_saves_them(process, defin
 
 
 @pytest.mark.parametrize("options", [{}, {"limit": 1}], ids=["batches", "singly"])
+@pytest.mark.usefixtures("_early_advice")
 def test_costly_copies_of_a_value_that_items_repeat_are_named(process, define, shown, options):
     table = define(SLOW_TO_COPY, time=time).table()
 
@@ -296,6 +308,7 @@ def test_costly_copies_of_a_value_that_items_repeat_are_named(process, define, s
     assert "the Table in its arguments" in notice
 
 
+@pytest.mark.usefixtures("_early_advice")
 def test_the_time_for_loading_distinct_items_gets_no_notice(process, define, shown):
     table = define(SLOW_TO_COPY, time=time).table
 

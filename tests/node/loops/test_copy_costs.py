@@ -9,7 +9,7 @@ from mpreg_lab.node.loops.copy_costs import CopyCosts, notice_of_copies
 
 @pytest.mark.parametrize(
     ("copies_s", "call_s", "notices"),
-    [([0.01] * 100, 0.029, 1), ([0.01] * 100, 0.031, 0), ([0.01] * 10, 0, 0), ([5, 0.001, 5, 0.001], 0, 0)],
+    [([0.01] * 310, 0.029, 1), ([0.01] * 310, 0.031, 0), ([0.01] * 290, 0, 0), ([5, 0.001, 5, 0.001], 0, 0)],
     ids=["over a quarter", "under a quarter", "a short loop", "an import and one pause"],
 )
 def test_copies_are_worth_one_notice_if_they_take_a_quarter_of_the_time(copies_s, call_s, notices):

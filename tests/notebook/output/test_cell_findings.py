@@ -91,7 +91,7 @@ def test_a_lost_change_gets_one_warning_if_something_would_have_seen_it(notebook
     for text, options, start in LOST:
         lines = [line for line in said(notebook, text, options) if not line.startswith("The notebook keeps")]
 
-        assert [line.startswith(start) and "%%mpreg_parallel" in line for line in lines] == [True], (text, lines)
+        assert [line.startswith(start) and "in a plain cell" in line for line in lines] == [True], (text, lines)
         run(notebook, "for name in ('a', 't', 'u', 'w', 'e'): globals().pop(name, None)")
     for text, options in UNSEEN:
         assert [line for line in said(notebook, text, options) if line.startswith("line")] == [], text

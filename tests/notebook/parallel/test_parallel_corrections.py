@@ -18,7 +18,8 @@ solvers = {"first": Solver()}
 """
 
 
-def test_a_loop_is_parallel_after_an_inherited_method_is_edited(notebook):
+def test_a_loop_is_parallel_after_an_inherited_method_is_edited(notebook, assume):
+    assume("loops are slow")
     cell = "%%mpreg_parallel --always\nfound = [solvers['first'].answer(x) for x in range(3)]"
     notebook.begin(SOLVER.replace("CHANGE", "vars(self).update(last=x)"))
     first = notebook.run(cell)

@@ -62,7 +62,7 @@ def test_a_loop_over_costly_variables_needs_more_work_and_names_them(notebook, c
     seen = notebook.run(f"%%mpreg_parallel\n{RECORDS}\nfound = [f(i) for i in range(6)]\ndel records")
 
     assert seen.here == (6 if stays else 1)
-    assert ("'records'" in seen.said, "--independent" in seen.said) == (stays, stays)
+    assert ("'records'" in seen.said, "per_node" in seen.said) == (stays, stays)
 
 
 def test_a_loop_whose_results_cost_more_than_its_work_returns_and_stays_the_next_time(notebook, clock, monkeypatch):
@@ -295,7 +295,7 @@ _shop.records = [{'n': [n]} for n in range(100_000)]
     seen = notebook.run("%%mpreg_parallel\n_shop.totals()")
 
     assert "'self.records'" in seen.said
-    assert "--independent" in seen.said
+    assert "per_node" in seen.said
 
 
 def test_the_notebook_walks_records_once_to_prepare_a_loop_and_once_to_send_it(notebook):

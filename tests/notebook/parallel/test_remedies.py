@@ -8,6 +8,8 @@ import pytest
 from mpreg_lab.notebook.parallel import report
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.planning import planner
+from mpreg_lab.parallel_loops.runtime.planning.meter import Meter
 from mpreg_lab.parallel_loops.runtime.reporting.messages import cause_of, remedy_for
 
 OVER = "found = [f(i) for i in range(3)]"
@@ -15,13 +17,51 @@ DRAWS = "def f(i): return slow(i) + random.random()\nrandom.seed(1)"
 OWN_GENERATOR = "def f(i): return slow(i) + random.Random(i).random()"
 NOTES = "seen = {}\ndef f(i):\n  getattr(seen, 'up' + 'date')(last=i)\n  return slow(i)"
 QUERY = "import sqlite3\ndef f(i): return slow({}.execute('select 1').fetchone()[0])\n"
+WORDS = "words = {f'w{n}' for n in range(99)}\n"
+IN_ORDER = "def f(i): return slow(i), [word * i for word in {}]"
+OF_ARGUMENT = "def ranks(vocabulary): return list(enumerate({}))\ndef f(i): return slow(i), ranks(words)"
+SLIDER = "import ipywidgets\nslider = ipywidgets.IntSlider(7)"
+CACHED = """
+import functools
+@functools.cache
+def account(i): return {'n': i}
+def f(i): return slow(i), account(i)
+def everything(): return [f(i) for i in range(3)]
+"""
+FOREST = """
+from sklearn import model_selection, tree
+np.random.seed(1)
+def judge(model, X, y): return slow(1) + model.predict(X).sum()
+"""
+SCORES = (
+    "model = tree.ExtraTreeRegressor({})\n"
+    "scores = model_selection.cross_val_score(model, np.arange(18).reshape(9, 2), range(9), scoring=judge, cv=3)\n"
+    "del model"
+)
 FOLLOWED = {
     "add --seed 0": ((DRAWS, OVER), (DRAWS, OVER, "--always --seed 0")),
     "random generator in each iteration": (
         ("rng = random.Random(1)\ndef f(i): return slow(i) + rng.random()", OVER),
         (OWN_GENERATOR, OVER),
     ),
-    "add --independent": ((NOTES, OVER), (NOTES, OVER, "--always --independent")),
+    "is used, add --independent": ((NOTES, OVER), (NOTES, f"{OVER}\ndel seen", "--always --independent")),
+    "If the iterations are independent, add --independent": (
+        (CACHED, "found = str(everything())"),
+        (CACHED, "found = str(everything())", "--always --independent"),
+    ),
+    "write sorted(words) where": (
+        (WORDS + IN_ORDER.format("words"), OVER),
+        (WORDS + IN_ORDER.format("sorted(words)"), OVER),
+    ),
+    "write sorted(vocabulary) where": (
+        (WORDS + OF_ARGUMENT.format("vocabulary"), OVER),
+        (WORDS + OF_ARGUMENT.format("sorted(vocabulary)"), OVER),
+    ),
+    "give each a random_state": ((FOREST, SCORES.format("")), (FOREST, SCORES.format("random_state=0"))),
+    "Read the values of 'slider'": (
+        (SLIDER, "found = [slow(slider.value) for _ in 'abc']"),
+        (SLIDER, "value = slider.value\nfound = [slow(value) for _ in 'abc']"),
+    ),
     "store it in the last line": (
         ("def f(job): job['x'] = slow(1)", "jobs = [{}, {}, {}]\nfor job in jobs:\n  f(job)"),
         ("", "jobs = [{}, {}, {}]\nfor job in jobs:\n  x = slow(1)\n  job['x'] = x"),
@@ -61,7 +101,30 @@ def test_following_a_remedy_takes_the_calls_out_of_the_notebook(notebook, assume
     before = run(notebook, *written)
 
     assert words in before.said
-    assert (before.here > 0, run(notebook, *corrected).here) == (True, 0)
+    after = run(notebook, *corrected) if "--seed" in words else notebook.compare(*corrected)  # It draws other numbers.
+    assert (before.here > 0, after.here) == (True, 0)
+
+
+def test_each_remedy_is_followed_by_a_test():
+    texts = ("changes 'slider'", "cannot be checked", "cannot be sent", "draws from", "uses the order")
+    names = ("slider", "<random>", "<figure>", "<files>")
+    reasons = [Reason(0, text, cause, name) for cause in Cause for text in texts for name in names]
+    remedies = {remedy_for(reason, flags) for reason in reasons for flags in ((), ("--seed", "--independent"))}
+    followed = [*FOLLOWED, "sorted(", "per_node", "Add --always"]
+
+    assert [remedy for remedy in remedies - {""} if not any(words in remedy for words in followed)] == []
+
+
+def test_always_takes_a_seeded_loop_to_the_nodes(notebook, clock, assume, monkeypatch):
+    monkeypatch.setattr(planner, "_MOST_UNMEASURED", 5)
+    assume("loops are slow")
+    clock.step_s = 0.2
+    cell = "found = [os.times() and np.hypot(i, 1) for i in range(6)]"
+
+    before = run(notebook, "", cell, "--seed 0")
+
+    assert (before.here, "Add --always" in before.said) == (6, True)
+    assert notebook.compare("", cell, "--seed 0 --always").here == 0
 
 
 def test_loading_a_costly_variable_on_each_node_helps(notebook, clock, assume):
@@ -69,13 +132,15 @@ def test_loading_a_costly_variable_on_each_node_helps(notebook, clock, assume):
     clock.step_s = 0.2
     records = "[{'n': [n]} for n in range(100_000)]"
     costly = f"records = {records}\ndef f(i): return slow(len(records) + i)"
-    loaded = f"import mpreg_lab\n@mpreg_lab.per_node\ndef load(): return {records}\ndef f(i): return slow(len(load()))"
+    loaded = f"import mpreg_lab\n@mpreg_lab.per_node\ndef load(): return {records}\n"
+    loaded += "def f(i): return slow(len(load()) + i)"
     over = "found = [f(i) for i in range(6)]"
 
     before = run(notebook, "", f"{costly}\n{over}\ndel records", "")
 
     assert (before.here, "per_node" in before.said) == (6, True)
-    assert run(notebook, loaded, over, "").here <= 1
+    after = run(notebook, loaded, over, "")
+    assert (after.here <= 1, after.variables["found"]) == (True, before.variables["found"])
 
 
 def test_no_remedy_proposes_a_flag_that_is_given():
@@ -105,6 +170,20 @@ def test_a_loop_that_ends_soon_only_gets_its_reason(notebook, assume, monkeypatc
     said = run(notebook, DRAWS, OVER).said
 
     assert ("seeded generator" in said, "--seed" in said) == (True, has_remedy)
+
+
+@pytest.mark.parametrize(("iteration_s", "remedies"), [(0.9, 0), (1.1, 1)])
+def test_loops_that_return_to_the_notebook_share_one_remedy_if_they_are_long(
+    notebook, monkeypatch, assume, iteration_s, remedies
+):
+    assume("loops are brief", "loops stay on nodes")
+    add = Meter.add_on_nodes
+    monkeypatch.setattr(Meter, "add_on_nodes", lambda self, count, *_: add(self, count, count * iteration_s))
+    setup = f"{NOTES}\n{NOTES.replace('seen', 'other').replace('f(i)', 'g(i)')}"
+
+    said = run(notebook, setup, f"{OVER}\n{OVER.replace('f(i)', 'g(i)')}").said
+
+    assert (said.count("runs in order"), said.count("--independent")) == (2, remedies)
 
 
 def test_the_function_of_an_apply_does_not_have_our_name():

@@ -83,6 +83,16 @@ def test_the_advice_for_a_nested_call_gives_the_same_result_and_calls(shell, sai
         assert "ran here" not in again, code
 
 
+def test_several_calls_run_on_the_cluster_once_each_has_its_line(shell, said):  # noqa: F811
+    run(shell, "def other(x): return post(x) + 1\ncluster.register(post)\ncluster.register(other)")
+    assert "give it a line of its own" in said("%%mpreg -o done\nvalue = max(post(1), other(2))")
+    expected = shell.ev("done['value']"), calls()
+
+    assert "ran here" not in said("%%mpreg -o done\na = post(1)\nb = other(2)\nvalue = max(a, b)")
+    assert (shell.ev("done['value']"), calls()) == expected
+    assert shell.ev("len(done.record.steps)") == 3
+
+
 def test_a_call_that_cannot_move_gets_no_code(said):
     for code in NOT_ADVISED:
         message = said(f"%%mpreg\nvalue = {code}")

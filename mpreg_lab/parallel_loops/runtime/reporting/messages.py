@@ -21,11 +21,11 @@ HOW_TO_DEBUG = "To debug the iteration with its variables, run %mpreg debug in a
 _APPLIED = re.compile(r"'applied_function[^']*'")
 """Our variable for the function of an `apply`, or a part of it."""
 _OWN_GENERATOR = "Create a random generator in each iteration"
-_PER_NODE = "load it in a function with @mpreg_lab.per_node"
 _REMEDIES = {
     Cause.SEED: "Add --always",
     Cause.ITEM: "Compute a new value instead, and store it in the last line of the loop",
     Cause.CHECK: "If the iterations are independent, add --independent",
+    Cause.COSTLY: "If the loop does not change it, load it in a function with @mpreg_lab.per_node",
     Cause.RESULT: "Convert the result to plain data, such as a string or a list",
     Cause.FILES: "Give each iteration its own files",
 }
@@ -42,8 +42,6 @@ def remedy_for(reason: Reason, flags: Sequence[str] = ()) -> str:
 
 
 def _remedies(reason: Reason) -> list[str]:
-    if reason.cause is Cause.COSTLY:
-        return [f"If the loop does not change it, add --independent, or {_PER_NODE}", f"If it is a model, {_PER_NODE}"]
     if reason.cause is not Cause.VARIABLE:
         return [_REMEDIES.get(reason.cause, "")]
     if reason.variable in GENERATORS:
@@ -53,7 +51,7 @@ def _remedies(reason: Reason) -> list[str]:
     if reason.text.startswith("draws from"):
         return [_OWN_GENERATOR]
     if reason.text.startswith("uses the order"):
-        return [f"Convert the set to a list before the loop, for example with sorted({reason.variable})"]
+        return [f"If any order will do, write sorted({reason.variable}) where the order is used"]
     if "cannot be checked" in reason.text:
         return [_REMEDIES[Cause.CHECK]]
     if "cannot be" in reason.text:  # A new widget, file or iterator would not have the state of this one.
@@ -72,12 +70,16 @@ def say_in_order(line: int, reason: Reason, options: CellOptions, *, is_long: bo
     flags = [flag for flag in options.for_each_item if flag != "--seed"]  # The notebook has a stream of its own.
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {cause_of(line, reason)}"
-    # A rate that does not hold is more than a matter of speed.
-    _say(text, _remedy_at(line, reason, options) if is_long or flags else "", is_advice=not flags)
+    if flags:  # A rate that does not hold is more than a matter of speed.
+        _say(text, _place_of(line), _if_first(_remedy_at(line, reason, options)))
+    elif is_long:
+        _say(text, _place_of(line), _remedy_at(line, reason, options), is_advice=True)
+    else:
+        _say(text, is_advice=True)
 
 
-def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, has_begun: bool) -> None:
-    """Say that a loop returns to the notebook."""
+def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, *, has_begun: bool, is_long: bool) -> None:
+    """Say that a loop returns to the notebook. For `is_long`, see `say_in_order`."""
     repeated = "That iteration, and later ones that had begun, may run twice" if has_begun else ""
     rest = f"from {item} on, the loop"
     if isinstance(line, LineNumber) and line.library_call:  # Its items are internal objects of the library.
@@ -86,7 +88,8 @@ def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, has
     _say(
         f"line {line}: {rest} runs in order, because {cause_of(line, reason)}",
         repeated,
-        _remedy_at(line, reason, options),
+        _place_of(line),
+        _if_first(_remedy_at(line, reason, options)) if is_long else "",
     )
 
 
@@ -151,9 +154,15 @@ def _remedy_at(line: int, reason: Reason, options: CellOptions) -> str:
     """The user cannot edit the loop of a library, and the flags for each item do not reach it."""
     if not isinstance(line, LineNumber) or not line.library_call:
         return remedy_for(reason, options.flags)
-    if reason.variable in GENERATORS:
-        return f"The loop is inside {line.library_call}(), so give the models a random_state"
-    return f"The loop is inside {line.library_call}()"
+    return "If the models draw the numbers, give each a random_state" if reason.variable == "<numpy.random>" else ""
+
+
+def _place_of(line: int) -> str:
+    return f"The loop is inside {line.library_call}()" if isinstance(line, LineNumber) and line.library_call else ""
+
+
+def _if_first(remedy: str) -> str:
+    return remedy if remedy and remarks.may_advise() else ""
 
 
 def cause_of(line: int, reason: Reason, loop: str = "it") -> str:

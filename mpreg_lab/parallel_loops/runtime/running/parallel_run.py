@@ -55,6 +55,7 @@ from mpreg_lab.parallel_loops.worker.handlers import handled_errors
 from mpreg_lab.parallel_loops.worker.results import BatchNote
 from mpreg_lab.parallel_loops.worker.trace import Event
 from mpreg_lab.parallel_loops.worker.work import Batch
+from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_of
 
 from .head_start import HeadStart
@@ -479,7 +480,7 @@ class ParallelRun:
         if sys.gettrace() is not None:
             self._run_again(returned, variables)
             text = f"has caught {returned.handled} on a node, and a debugger or coverage prevents the check of that"
-            self._go_back(Reason(0, text, Cause.CHECK), has_begun=True, first=iteration)
+            self._go_back(Reason(0, text, Cause.CLUSTER), has_begun=True, first=iteration)
             return
         with handled_errors(until=returned.handled) as names:
             self._run_again(returned, variables)
@@ -650,7 +651,11 @@ class ParallelRun:
         if first is not None and (has_begun or self._replayed) and not self.is_explained:
             self.is_explained = True
             item = repr(Batch([first.variables], False))
-            messages.say_repeated(self._line, reason, self._prepared.options, item, has_begun)
+            left = self.meter.costs(self.reader.unread, 1, 1).left + len(self.waiting)
+            is_long = left * (self.meter.work_s or 0.0) >= WORTH_ADVICE_S
+            messages.say_repeated(
+                self._line, reason, self._prepared.options, item, has_begun=has_begun, is_long=is_long
+            )
         self.reason = self.reason or reason
         for returned in () if are_later_valid else self._returned:
             if not returned.irreversible:
