@@ -26,6 +26,7 @@ from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.stages.parsing import names_needed_by, parse_workflow
 from mpreg_lab.support import files
+from mpreg_lab.support.deprecation import UserLine, started_at
 from mpreg_lab.system import console
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.log import RunLog
@@ -58,6 +59,7 @@ def run_file(options: argparse.Namespace) -> int:
     answers: list[object] = []
     with ExitStack() as cleanup:
         cleanup.callback(assignments.use, {})
+        cleanup.callback(started_at.reset, started_at.set(UserLine(options.file, 0, {})))
         if options.json:
             cleanup.enter_context(_output_to_stderr())
         code = _run(options, answers)

@@ -15,6 +15,8 @@ from .warning_filters import current_filters
 
 _NOT_OF_USERS = frozenset(("mpreg_lab", "asyncio", "concurrent", "contextlib", "importlib", "threading", "joblib"))
 """This package, and those that stand between it and the line of the user."""
+_JOB = "mpreg_lab.cli.run"
+"""Above it is only the script that starts the command."""
 _shown: dict[Any, Any] = {}
 
 
@@ -35,7 +37,7 @@ class UserLine(NamedTuple):
 
 
 started_at: ContextVar[UserLine | None] = ContextVar("mpreg_user_line", default=None)
-"""In a task on the loop of a cluster, the line that has started it."""
+"""In a task on the loop of a cluster, the line that has started it. In a job, its file."""
 
 
 def user_line(frame: FrameType | None = None) -> UserLine:
@@ -103,6 +105,8 @@ def _is_ignored(text: str, category: type[Warning], module: str, line: int) -> b
 
 def _of_user(frame: FrameType | None) -> FrameType | None:
     while frame is not None and str(frame.f_globals.get("__name__")).partition(".")[0] in _NOT_OF_USERS:
+        if frame.f_globals["__name__"] == _JOB:
+            return None
         frame = frame.f_back
     return frame
 

@@ -316,3 +316,13 @@ def test_dask_runs_the_job_with_its_settings_and_its_store(job: Job):
 
         assert job("a = scale(1)", *words, "--json")[:2] == (0, '{"a": 9}\n')
         assert "a: cached" in job("a = scale(1)", *words)[1]
+
+
+def test_a_warning_of_the_cluster_has_the_file_of_the_job(job: Job):
+    placed = "FUNCTIONS = {'gpu': scale, 'disk': draw}\ndef nodes():\n    return {'a': ['gpu'], 'b': ['disk']}\n"
+    Path("job_steps.py").write_text(STEPS + placed)
+
+    with pytest.warns(RuntimeWarning, match="wrong node") as caught:
+        assert job("a = scale(1) + 0 * draw()")[0] == 0
+
+    assert {each.filename for each in caught} == {"flow"}
