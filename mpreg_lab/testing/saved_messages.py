@@ -66,6 +66,8 @@ def _lines_with(beginnings: Iterable[str]) -> re.Pattern[str]:
 
 
 _NOTE = _lines_with(NOTES)
+_PYTHON_WARNING = re.compile(r"^\S.*:\d+: \w*Warning: .*\n(?:(?:(?:\S.*)?\n)*?  .*\n)?", re.MULTILINE)
+"""Its message can have several lines. The indented line of code follows, if Python finds it."""
 
 
 def without_messages(
@@ -83,6 +85,11 @@ def without_messages(
     known = "\n".join([*map(reworded, _warnings(saved)), *(output.get("text", "") for output in saved)])
     added = [output for output, text in warnings if text not in known and not _is_note(output)]
     return [*_without(new, _warnings(saved)), *added], _without(saved, [text for _, text in warnings])
+
+
+def without_python_warnings(outputs: Sequence[Output]) -> list[Output]:
+    """Return the outputs without what the module `warnings` has printed."""
+    return _without(outputs, (), _PYTHON_WARNING)
 
 
 def without_late_notes(outputs: Sequence[Output], *, has_detached: bool) -> list[Output]:

@@ -15,7 +15,15 @@ from typing import Any
 from mpreg_lab.client.runs.nbval_hints import HINTS
 
 from .plain_cells import has_own_output
-from .saved_messages import IN_NOTEBOOK, SEED_WARNING, Output, changed, without_late_notes, without_messages
+from .saved_messages import (
+    IN_NOTEBOOK,
+    SEED_WARNING,
+    Output,
+    changed,
+    without_late_notes,
+    without_messages,
+    without_python_warnings,
+)
 from .saved_prints import is_same_in_view, is_same_table, prints_progress, with_cut_tables, with_overwritten_lines
 from .saved_views import (
     ADDED,
@@ -105,8 +113,11 @@ class CellComparison:
             has_detached = any("--detach" in source for source in self.sources)
             new, saved = (without_late_notes(each, has_detached=has_detached) for each in (new, saved))
             return self.compare(new, saved, *args, **kwargs)
-        has_lines_in_notebook = any(re.search(IN_NOTEBOOK, output.get("text", "")) for output in (*new, *saved))
+        new_lines, saved_lines = _lines_in_notebook(new), _lines_in_notebook(saved)
+        has_lines_in_notebook = bool(new_lines or saved_lines)
         new, saved = without_messages(new, saved, _sanitized)
+        if new_lines != saved_lines:  # A step gives a warning another place than the notebook, and repeats it less.
+            new, saved = without_python_warnings(new), without_python_warnings(saved)
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
         if has_lines_in_notebook and not (new_views and saved_views):
@@ -223,6 +234,11 @@ def _sanitized(text: str) -> str:
     for pattern, replacement in PATTERNS.items():
         text = re.sub(pattern, replacement, text)
     return text
+
+
+def _lines_in_notebook(outputs: Sequence[Output]) -> list[str]:
+    """Return the notes that say which lines of a cell the notebook has run itself."""
+    return [note for output in outputs for note in re.findall(IN_NOTEBOOK, output.get("text", ""))]
 
 
 def _hints_of(output: Output) -> Mapping[str, Any] | None:

@@ -53,6 +53,22 @@ def test_only_joined_lines_explain_other_steps(saved, new, is_divided):
     assert is_divided_differently(*views) == is_divided
 
 
+def test_warnings_are_left_out_only_if_other_lines_run_in_the_notebook():
+    def outputs(where, errors):
+        note = f"line 4 uses 'con', which cannot be sent to a node, so the {where}\n"
+        return [new_output("stream", name="stderr", text=note + errors)]
+
+    compare = CellComparison(lambda new, saved: new == saved)
+    old, new = "cell runs in the notebook up to line 4", "notebook runs lines 2, 4 itself"
+    saved = "/tmp/ipykernel_7/17.py:13: UserWarning: careful\n  warn(text)\nown text\n"
+    saved += "<cell b4d7ec71>:3: FutureWarning: two\nlines\n  n = f(df)\n"
+
+    for errors in ("own text\n", "notebook cell:13: UserWarning: careful\n  warn(text)\nown text\n"):
+        assert compare(outputs(new, errors), outputs(old, saved))
+        assert not compare(outputs(new, errors), outputs(new, saved))
+        assert not compare(outputs(new, errors.replace("own", "other")), outputs(old, saved))
+
+
 def sanitized(text):
     for pattern, replacement in PATTERNS.items():
         text = re.sub(pattern, replacement, text)
