@@ -255,7 +255,7 @@ class MapLoop:
                     most = min(keys.stop - key, _LOADED_AT_ONCE if reader.unread is None else 1)
                     if printed := run.table.printed:
                         if key in printed and live is not None:
-                            live.show_rest(printed[key], run.table.attempts[key])
+                            live.show_rest(printed[key])
                         elif key in printed:
                             self._write(printed[key])
                         most = self._count_before_output(printed, range(key, key + most))
@@ -315,7 +315,8 @@ class MapLoop:
                 while not self.progress.wait(step, step.ended, max(0.0, min(rest_s, end_s - runtime.monotonic()))):
                     if runtime.monotonic() >= end_s:
                         return False
-                    live.show_lines(run.table.printed.get(key, ""), run.table.attempts[key])
+                    if not self._adder.call.options.get("retries"):  # Only the last attempt prints.
+                        live.show_lines(run.table.printed.get(key, ""))
                     rest_s = EVERY_S
             return True
 
@@ -326,14 +327,14 @@ class MapLoop:
                 self._reader.end_pause()
             has_ended = wait(limits.left_s())
         except KeyboardInterrupt:
-            live.show_rest(run.table.printed.get(key, ""), run.table.attempts[key])
+            live.show_rest(run.table.printed.get(key, ""))
             raise
         if not has_ended:
             error = TimeoutError(MAP_TIMEOUT)
             if note := running_note([run]):
                 error.add_note(note)
             self.cancel_and_wait()
-            live.show_rest(run.table.printed.get(key, ""), run.table.attempts[key])
+            live.show_rest(run.table.printed.get(key, ""))
             raise error
         limits.longest_wait_s = max(limits.longest_wait_s, runtime.monotonic() - began_s)
         return live if live.has_begun else None

@@ -1,11 +1,13 @@
 """What the oldest running item of a `map` prints appears at once, and so does what the threads of a step print."""
 
 import io
+import threading
 from contextlib import redirect_stderr, redirect_stdout
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, current_step
+from mpreg_lab.client.calls.progress import Progress
 from mpreg_lab.client.loop.live_output import LiveOutput
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.workflow.steps.output_codec import Figure, encode, unmarked
@@ -116,37 +118,42 @@ def test_a_message_names_the_log_if_several_steps_share_the_node(cluster, functi
     assert "".join(capsys.readouterr()).count("cluster.log('node-1')") == 1
 
 
-def shown_of(*attempts):
-    """Return what is written early and at the end. Each attempt is a list of writes, with a report after each."""
+def shown_of(writes):
+    """Return what is written early and at the end, with a report after each write."""
     written = []
     output = LiveOutput(lambda text: written.append(unmarked(text)))
-    for attempt, writes in enumerate(attempts, 1):
-        printed = Printed()
-        for text in writes:
-            printed.write(text)
-            output.show_lines(printed.news()[0], attempt)
+    printed = Printed()
+    for text in writes:
+        printed.write(text)
+        output.show_lines(printed.news()[0])
     early = "".join(written)
-    output.show_rest(printed.take(), len(attempts))
+    output.show_rest(printed.take())
     return early, "".join(written)[len(early) :]
 
 
-def test_no_line_appears_twice_after_a_bar_a_figure_or_a_retry():
+def test_no_line_appears_twice_after_a_bar_or_a_figure():
     assert shown_of(["a \n", "\r10%", "\r99%", "\nb\n", "c"]) == ("a \n99%\nb\n", "c")
     assert shown_of(["0%\n", "\x1b[A\r50%\n", "\x1b[A\r99%\n"]) == ("0%\n", "99%\n")
     assert shown_of(["a\n", encode(Figure()), "b\n"]) == ("a\n", "[figure]\nb\n")
-    assert shown_of(["a\n", "b\n"], ["a\n", "b\n", "c\n"]) == ("a\nb\nc\n", "")
-    assert shown_of(["a\n", "loss 1\n"], ["a\n", "loss 2\n"]) == ("a\nloss 1\nloss 2\n", "")
 
 
-def test_a_retry_shows_all_lines_from_the_first_that_differs():
-    assert shown_of(["try 1\n", "a\n"], ["try 2\n", "a\n"]) == ("try 1\na\ntry 2\na\n", "")
+def test_only_the_last_attempt_prints_however_long_the_first_one_takes(monkeypatch, capsys):
+    looks, was_reported = [], threading.Event()
+    wait = Progress.wait
 
+    def look(progress, *args):
+        looks.extend(progress.run.table.printed.values())
+        if len(looks) > 1:  # The loop has had its chance to show the report.
+            was_reported.set()
+        return wait(progress, *args)
 
-def test_a_retry_that_ends_between_two_reports_does_so_too():
-    written = []
-    output = LiveOutput(written.append)
-    output.show_lines("same\ntry 1\na\n", 1)
+    def flaky(item):
+        print("attempt", current_step().attempt)  # noqa: T201
+        assert was_reported.wait(60)
+        return item / (current_step().attempt - 1)
 
-    output.show_rest("same\ntry 2\na\nend", 2)
+    monkeypatch.setattr(Progress, "wait", look)
+    with LocalCluster(1) as cluster:
+        assert list(cluster.options(retries=1).map(flaky, [3])) == [3]
 
-    assert "".join(written) == "same\ntry 1\na\ntry 2\na\nend"
+    assert capsys.readouterr().out == "attempt 2\n"
