@@ -137,15 +137,56 @@ def written_by(code: CodeType) -> frozenset[str]:
     """
     written: set[str] = set()
     for inner in with_inner(code):
-        # All links of such a chain begin at the same place in the source.
-        chains: dict[object, list[dis.Instruction]] = {}
-        for each in dis.get_instructions(inner):
-            if each.positions is not None:
-                chains.setdefault((each.positions.lineno, each.positions.col_offset), []).append(each)
-        for chain in chains.values():
+        for chain in _chains(inner).values():
             if any(map(_writes, chain)) and any(_is_outer(each, code) for each in chain):
                 written.update(each.argval for each in chain if type(each.argval) is str)
     return frozenset(written)
+
+
+def _chains(code: CodeType) -> dict[object, list[dis.Instruction]]:
+    """Group the instructions by their place in the source. All links of `log.rows[key].append(x)` begin at one."""
+    chains: dict[object, list[dis.Instruction]] = {}
+    for each in dis.get_instructions(code):
+        if each.positions is not None and each.opname not in _WITHOUT_MEANING:
+            chains.setdefault(_start(each), []).append(each)
+    return chains
+
+
+def _start(instruction: dis.Instruction) -> object:
+    return instruction.positions and (instruction.positions.lineno, instruction.positions.col_offset)
+
+
+@functools.lru_cache(4096)
+def only_submitted(code: CodeType) -> dict[str, frozenset[str]]:
+    """Return the outer variables that are only used as `f` in `pool.submit(f, x)` or `pool.options(...).map(f, xs)`.
+
+    Each has the outer variables that stand for `pool`.
+    """
+    pools: dict[str, set[str]] = {}
+    used: set[str] = set()
+    for inner in with_inner(code):
+        chains = _chains(inner)
+        found = [each for each in dis.get_instructions(inner) if each.opname not in _WITHOUT_MEANING]
+        for before, each in zip([None, *found], found, strict=False):
+            if not _is_outer(each, code):
+                continue
+            is_whole = chains.get(_start(each)) == [each]  # It does not begin a call or another expression.
+            if is_whole and before is not None and (pool := _pool_of(before, chains, code)):
+                pools.setdefault(each.argval, set()).add(pool)
+            else:
+                used.add(each.argval)
+    return {name: frozenset(names) for name, names in pools.items() if name not in used}
+
+
+def _pool_of(method: dis.Instruction, chains: dict[object, list[dis.Instruction]], code: CodeType) -> str:
+    """Return the outer variable whose `submit` or `map` an instruction loads for a call. Empty: it does not."""
+    chain = chains.get(_start(method))
+    if not chain or method.opname not in ATTRIBUTE or method.argval not in ("submit", "map"):
+        return ""
+    place = chain.index(method)
+    has_only_options = all(each.argval == "options" for each in chain[:place] if each.opname in ATTRIBUTE)
+    is_called = any(each.opname.startswith("CALL") for each in chain[place:])
+    return str(chain[0].argval) if has_only_options and is_called and _is_outer(chain[0], code) else ""
 
 
 def _writes(instruction: dis.Instruction) -> bool:

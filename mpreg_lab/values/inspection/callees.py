@@ -17,7 +17,7 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import body_of
 from mpreg_lab.workflow.steps.wrappers import contents_of
 
-from .bytecode import mentions
+from .bytecode import mentions, only_submitted
 from .libraries import is_library, module_of
 
 _DEEPEST = 6
@@ -125,15 +125,22 @@ class Callees:
             self._object(value, depth + 1)
 
     def _function(self, function: FunctionType) -> None:
-        self._add([cell.cell_contents for cell in function.__closure__ or () if cell != CellType()], 0)
         self._add([function.__defaults__, function.__kwdefaults__, vars(function).get("__wrapped__")], 0)
-        variables = function.__globals__
+        code, variables = function.__code__, function.__globals__
+        cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
+        enclosed = {name: cell.cell_contents for name, cell in cells if cell != CellType()}
         if is_library(variables.get("__name__")):  # It may be the wrapper of a decorator.
+            self._add(enclosed.values(), 0)
             return
         self._has_functions = True
-        named = mentions(function.__code__)
+        named = mentions(code)
         self._names.update(named.names, named.texts)  # A text can be an argument of `getattr`.
-        self._add([variables.get(name) for name in (*named.variables, *named.in_texts)], 0)
+        outer = {name: variables.get(name) for name in named.variables} | enclosed
+        if any(map(_is_cluster, outer.values())):  # What the function submits there is a step with a place of its own.
+            submitted = only_submitted(code)
+            steps = {name for name, pools in submitted.items() if all(_is_cluster(outer.get(each)) for each in pools)}
+            outer = {name: value for name, value in outer.items() if name not in steps}
+        self._add([*outer.values(), *map(variables.get, named.in_texts)], 0)
         self._add([sys.modules.get(module) for _, module, _ in named.imports], 0)
 
     def _module(self, module: ModuleType) -> None:
@@ -175,6 +182,12 @@ class Callees:
             self._add(list(attributes.values()), depth)
         else:
             self._namespaces.append(attributes)
+
+
+def _is_cluster(value: Any) -> bool:
+    """Whether a value is a cluster or a client, with or without options."""
+    kind = type(value)
+    return module_of(kind).startswith("mpreg_lab.") and any(base.__name__ == "Executor" for base in kind.__mro__)
 
 
 def _items_of(items: Collection[Any]) -> list[Any]:

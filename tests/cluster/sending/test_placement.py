@@ -3,6 +3,7 @@
 import asyncio
 import functools
 import warnings
+from concurrent.futures import ThreadPoolExecutor
 
 import joblib
 import pandas as pd
@@ -118,6 +119,30 @@ def test_only_the_registered_method_and_the_registered_function_of_a_factory_are
     assert places_of(cluster, lambda item: first(item) + "") == {"store"}
     for harmless in (model.describe, other.predict, lambda item: model.describe(item) + "", second):
         assert places_of(cluster, harmless) == {*NODES}
+
+
+def test_work_that_only_submits_a_placed_function_to_the_cluster_may_run_anywhere(cluster):
+    def submits(item):
+        found = [cluster.submit(predict, item).result(), *cluster.options(retries=1).map(predict, [item])]
+        assert [*found, *[cluster.submit(predict, each).result() for each in ITEMS[:1]]] == ["lab"] * 3
+        return where()
+
+    def also_calls(item):
+        return cluster.submit(predict, item) and predict(item)
+
+    def calls_in_the_argument(item):
+        return cluster.submit(predict(item) and where) and where()
+
+    def maps_a_result(item):
+        return cluster.submit(pd.Series, [item]).result().map(predict)[0]
+
+    def submits_to_threads(item):
+        with ThreadPoolExecutor(1) as pool:
+            return cluster.submit(predict, item) and pool.submit(predict, item) and where()
+
+    assert places_of(cluster, submits) == {*NODES}
+    for function in (also_calls, calls_in_the_argument, maps_a_result, submits_to_threads):
+        assert places_of(cluster, function) == {"lab"}, function
 
 
 def test_the_search_ends_in_deep_data_and_finds_a_function_in_a_long_container(cluster):
