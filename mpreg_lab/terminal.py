@@ -18,7 +18,7 @@ from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support import remarks
 from mpreg_lab.values.copies.step_warnings import issuing
-from mpreg_lab.workflow.steps.notices import is_repeat
+from mpreg_lab.workflow.steps.notices import Notice, is_repeat
 from mpreg_lab.workflow.steps.output_codec import (
     Display,
     Figure,
@@ -179,7 +179,8 @@ def replay(part: Part) -> None:
 def without_repeats(printed: str, notes: set[str]) -> str:
     """Return the output of a step without the notes of this package that are in a set, and add its other notes.
 
-    The set also counts figures. One note takes the place of all that are not shown.
+    The set also counts figures. One note takes the place of all that are not shown. Advice is left out if the cell has
+    given some.
     """
     if is_plain(printed):
         return printed
@@ -194,8 +195,13 @@ def without_repeats(printed: str, notes: set[str]) -> str:
         notes.add(_why_not_shown())
         return encode(Figure())
 
-    printed = substitute(printed, Figure, limited)
-    return without_notices(printed, lambda notice: is_repeat(notice, notes))
+    def is_left_out(notice: Notice) -> bool:
+        if is_repeat(notice, notes):
+            return True
+        # The output of a step passes here again when its cell shows it.
+        return notice.is_advice and not is_in_step() and not remarks.may_advise()
+
+    return without_notices(substitute(printed, Figure, limited), is_left_out)
 
 
 def _show_figure(image: str) -> None:

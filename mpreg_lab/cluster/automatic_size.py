@@ -132,7 +132,7 @@ class AutomaticSize:
             # One process awaits any number of calls.
             size = self._size_for(calls, n_jobs, has_surplus=not is_async)
             if size.nodes < size.wanted and not self._has_named_memory:
-                self._name_memory(size, n_jobs)
+                self._name_memory(size)
             if waits:
                 self._grow(size.nodes)
             elif size.nodes > self._nodes:
@@ -195,15 +195,13 @@ class AutomaticSize:
             self._measured_s = runtime.monotonic()
         return size_for(self._machine, calls, n_jobs, self._nodes)
 
-    def _name_memory(self, size: Size, n_jobs: int | None) -> None:
+    def _name_memory(self, size: Size) -> None:
         self._has_named_memory = True
         free_bytes, memory_bytes = self._machine.free_bytes, self._machine.memory_bytes
         text = f"The automatic cluster has {size.nodes} node{'s' * (size.nodes > 1)} instead of {size.wanted}, "
         text += "because memory is short"
         if free_bytes is not None and memory_bytes is not None:
             text += f": {max(0, free_bytes) / 1e9:.1f} of {memory_bytes / 1e9:.1f} GB are free"
-        if n_jobs is None or n_jobs < 0:
-            text += ". If the work needs little memory, ask for more nodes with --jobs or n_jobs"
         terminal.advise(text + ".")
 
     def _grow(self, nodes: int) -> None:

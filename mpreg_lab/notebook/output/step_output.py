@@ -15,7 +15,6 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.log_records import deliver
 from mpreg_lab.notebook.earlier_runs import line_for, words_for
-from mpreg_lab.support.remarks import may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref
@@ -239,7 +238,6 @@ class StepOutput:
             self._room -= len(printed)
             return
         printed = terminal.without_repeats(printed, self._notes)
-        printed = without_notices(printed, lambda notice: notice.is_advice and not may_advise())
         for are_figures, parts in groupby(decode(printed), lambda part: isinstance(part, Figure)):
             if are_figures:
                 terminal.write(encode(*parts))

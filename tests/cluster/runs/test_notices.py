@@ -12,6 +12,7 @@ from mpreg_lab.client.calls.call_runs import FuturesRun
 from mpreg_lab.engine.output import LIMIT, capture, install, uninstall
 from mpreg_lab.protocol.codec import encode
 from mpreg_lab.protocol.messages import CallReturned
+from mpreg_lab.support import remarks
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.workflow.steps import output_codec
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
@@ -34,6 +35,18 @@ def test_a_repeat_is_known_by_its_data_and_not_by_its_words(capsys):
         terminal.write(terminal.without_repeats(f"own\n{output_codec.encode(notice)}", seen))
 
     assert capsys.readouterr().out == "own\nsome words\nown\nown\nsome words\n"
+
+
+def test_a_cell_shows_the_advice_of_one_loop_and_the_other_notices_of_all(capsys):
+    remarks.begin_cell()
+    try:
+        for name in ("first", "second"):
+            advice = Notice(NoticeKind.COSTLY_COPIES, (name,), f"advice of {name}")
+            terminal.write(terminal.without_repeats(output_codec.encode(advice, NOTICE), set()))
+    finally:
+        remarks.end_cell()
+
+    assert "".join(capsys.readouterr()) == "advice of first\nsome words\nsome words\n"
 
 
 def test_output_that_only_looks_like_a_notice_is_none():
