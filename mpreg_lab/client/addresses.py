@@ -23,18 +23,18 @@ _MOST_GONE = 20
 
 
 class Addresses:
-    """Connects to the node at an address, and to another node of its cluster when that has ended. Implements Dialer.
+    """Connects to the node at an address, and on request to another one when that has ended. Implements Dialer.
 
     Attributes:
         url: The address of the last connection.
         gone: The latest nodes that have left the cluster, without their functions.
-        may_move: Whether to go on with another node.
+        may_move: Whether to go on with another node. A `Client` does not: programs use its error to check a node.
     """
 
     def __init__(self, url: str, token: Secret | None, tls: TlsLike | None) -> None:
         self.url = url
         self.gone: dict[NodeName, Member] = {}
-        self.may_move = True
+        self.may_move = False
         self._first_url, self._token, self._tls = url, token, tls
         self._members: dict[NodeName, Member] = {}
         self._accepted_token = token
@@ -42,6 +42,8 @@ class Addresses:
 
     def note(self, described: Described) -> None:
         """Remember the nodes that the connected one has listed, beginning with itself."""
+        if not self.may_move:
+            return
         if urlsplit(described.members[0].url).port != urlsplit(self.url).port:
             return  # Behind a tunnel, their addresses lead elsewhere, and a refusal does not prove the end of a node.
         members = {member.name: member for member in described.members}

@@ -88,8 +88,6 @@ _ACCEPTED_S = 5.0
 class AsyncClient:
     """A connection to one node of a cluster, through which workflows run on all nodes.
 
-    If that node ends, its runs are lost, and later ones use another node.
-
     Use it on a single event loop: `async with AsyncClient(url, token=...) as client:`.
 
     Args:

@@ -32,8 +32,7 @@ _ANSWER_S = 1.0
 class Client(Verbs):
     """A connection to one node of a cluster, through which workflows run on all nodes. Can be used from any thread.
 
-    It is also an executor, as in `concurrent.futures`. If its node ends, the runs there are lost, and later ones use
-    another node.
+    It is also an executor, as in `concurrent.futures`.
 
     Args:
         url: The address of the node: `ws://host:port`, or `wss://host:port` for an encrypted connection.

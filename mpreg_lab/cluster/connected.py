@@ -53,6 +53,7 @@ class ConnectedCluster(BaseCluster):
     ) -> None:
         self._registry = GuestFunctions()
         self._aio = AsyncClient(url, token=token, tls=tls)
+        self._aio._address.may_move = True
         self._aio._functions = self._registry
         self._aio._placements = self._registry.placements
         self._gateway = gateway

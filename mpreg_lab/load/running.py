@@ -189,7 +189,7 @@ def _checked(test: LoadTest, result: LoadResult) -> LoadResult:
 def _client_for(target: Any) -> Client:
     """Return a blocking client for the node of an async client, or of a server or client of the fixtures."""
     if isinstance(target, AsyncClient):
-        return Client(target._address.url, token=target._address._token, tls=target._address._tls)
+        return Client(target.url, token=target._address._token, tls=target._address._tls)
     if any(kind.__module__.startswith("mpreg_lab.testing.") for kind in type(target).__mro__) and hasattr(
         target, "url"
     ):

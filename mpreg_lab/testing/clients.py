@@ -106,8 +106,6 @@ class ServerClient:
         check_asyncio()
         if self._connection is None:
             self._connection = await Client.connect_async(self.url, token=self._token)
-            # Like the client of MPREG, it fails with its server. Tests assert that.
-            self._connection.submitter.aio._address.may_move = False
             _connected.add(self)
         return self._connection
 

@@ -1,20 +1,30 @@
-"""A client whose entry node has ended uses another node, and repeats no call."""
+"""If its entry node has ended, a connected cluster uses another node and repeats no call. A client stays with it."""
 
 import threading
 
 import pytest
 
 from mpreg_lab import Client, ConnectError, ConnectionLostError, LocalCluster
+from mpreg_lab.cluster.connected import ConnectedCluster
 from tests.support.waiting import until
 
 
-def kill_entry(cluster: LocalCluster, client: Client, name: str) -> None:
+def kill_entry(cluster: LocalCluster, client: Client | ConnectedCluster, name: str) -> None:
     cluster.kill(name)
     until(lambda: not client._aio._session.is_connected or client._aio._address.url != cluster._handle(name).member.url)
 
 
+def test_a_client_fails_with_its_node():
+    with LocalCluster({"a": [], "b": []}) as cluster, Client(cluster.url) as client:
+        assert client.call("echo", 1) == 1
+
+        kill_entry(cluster, client, "a")
+        with pytest.raises(ConnectError, match="nothing listens"):
+            client.call("echo", 2)
+
+
 def test_later_calls_use_a_node_that_has_joined_after_the_client():
-    with LocalCluster({"a": []}) as cluster, Client(cluster.url) as client:
+    with LocalCluster({"a": []}) as cluster, ConnectedCluster(cluster.url, name="guest") as client:
         cluster.add("b")
         cluster.add("c")
         until(lambda: len(client._aio._address._members) == 3)
@@ -32,7 +42,7 @@ def test_later_calls_use_a_node_that_has_joined_after_the_client():
 
 def test_a_call_in_progress_fails_and_is_not_repeated():
     calls, release = [], threading.Event()
-    with LocalCluster({"a": [], "b": ["work"]}) as cluster, Client(cluster.url) as client:
+    with LocalCluster({"a": [], "b": ["work"]}) as cluster, ConnectedCluster(cluster.url, name="guest") as client:
         cluster.register(lambda n: (calls.append(n), n == 1 and release.wait(60)), name="charge", resources="work")
         future = client.submit("charge", 1)
         until(lambda: calls)

@@ -194,15 +194,3 @@ def test_only_a_cluster_of_this_program_takes_faults(cluster):
         load_test(client, ECHO, faults=[(1, Kill("node-1"))])
     with pytest.raises(InvalidLoadError, match="must be a cluster or a client"):
         load_test("echo", ECHO)
-
-
-@pytest.mark.asyncio
-async def test_it_follows_an_async_client_whose_first_node_has_ended():
-    with LocalCluster({"a": [], "b": []}) as cluster:
-        async with AsyncClient(cluster.nodes["b"].url) as client:
-            await client.call("echo", 1)
-            cluster.kill("b")
-            await asyncio.to_thread(until, lambda: client._session.peer is None or client._session.peer.closed)
-            await client.call("echo", 1)
-
-            assert_all_answered(await load_test_async(client, "echo", args=(1,), **BRIEF))
