@@ -88,12 +88,38 @@ def test_the_oldest_iteration_prints_while_it_runs_unless_python_shows_something
 
 
 def test_an_iteration_that_runs_again_does_not_print_twice(run):
-    for flags in ("", "--independent", "--independent --retries 1"):
+    for flags in ("", "--independent", "--independent --retries 0"):
         early, plain, seen = run("out = [fail(n) for n in range(3)]", flags)
 
         assert early
         assert isinstance(seen.error, ZeroDivisionError)
         assert seen.printed == plain.printed == "epoch 0\nend 0\n", flags
+
+
+def test_only_the_last_attempt_prints_however_long_the_first_one_takes(notebook, tmp_path, monkeypatch):
+    gate = tmp_path / "gate"
+    receive = dispatch.Dispatcher.receive
+
+    def receive_and_open(dispatcher, show):
+        logged = dispatcher.sent[0].logged
+
+        def look():
+            was_reported = has_printed(logged.table.printed.get(logged.key, ""))
+            show()
+            if was_reported:
+                gate.touch()
+
+        return receive(dispatcher, look)
+
+    monkeypatch.setattr(dispatch, "MOMENT_S", 0)
+    monkeypatch.setattr(dispatch.Dispatcher, "receive", receive_and_open)
+    flaky = "from mpreg_lab import current_step\ndef flaky(n):\n    attempt = current_step().attempt\n"
+    flaky += "    print('attempt', attempt)\n    return train(n) / (attempt - 1)"
+    notebook.begin(SETUP.format(gate=str(gate)) + flaky)
+
+    seen = notebook.run("%%mpreg_parallel --independent --retries 1\nout = [flaky(n) for n in range(2)]")
+
+    assert (seen.error, seen.printed) == (None, "attempt 2\nepoch 0\nend 0\nattempt 2\nepoch 1\nend 1\n")
 
 
 def test_a_loop_that_returns_to_the_notebook_repeats_no_print_and_no_warning(run):

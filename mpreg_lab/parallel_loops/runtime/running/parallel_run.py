@@ -394,7 +394,8 @@ class ParallelRun:
         error = None
 
         def show_prints(*, is_last: bool = False) -> None:
-            if has_turn and (report := logged.table.printed.get(logged.key)):
+            is_final = is_last or not self._prepared.options.retries  # Only the last attempt prints.
+            if has_turn and is_final and (report := logged.table.printed.get(logged.key)):
                 self.early_prints.show(report, iterations, logged.numbers.start, self._player, is_last=is_last)
 
         try:
