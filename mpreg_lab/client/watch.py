@@ -194,8 +194,9 @@ class RemoteWatch(StatusWatch):
             raise
         # MPREG servers have no generation, and send no status.
         members = {member.name: member for member in described.members if member.generation}
+        # Only a connected cluster remembers them. Programs count the nodes in the status of a `Client`.
         gone = {name: member for name, member in self._client._address.gone.items() if member.slots}
-        self._elsewhere = gone | self._elsewhere | members
+        self._elsewhere = gone | members
         # The members do not include a node that executes no steps.
         self._name = self._name or (
             described.node if described.node in members else next(iter(members), described.node)
@@ -206,8 +207,13 @@ class RemoteWatch(StatusWatch):
         return ()
 
     def status(self) -> ClusterStatus:
-        nodes = sorted(self.other_nodes(()), key=lambda node: node.name)
+        nodes = sorted(map(self._as_stopped, self.other_nodes(())), key=lambda node: node.name)
         return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes))
+
+    def _as_stopped(self, node: NodeStatus) -> NodeStatus:
+        """Mark a node that was stopped, and only goes on coordinating its runs."""
+        has_stopped = node.heard and not node.slots and node.name in self._client._address.gone
+        return msgspec.structs.replace(node, life=Life.STOPPED) if has_stopped else node
 
 
 def _complete(status: ClusterStatus) -> bool:

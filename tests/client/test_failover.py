@@ -66,3 +66,27 @@ def test_a_call_of_which_nothing_was_heard_may_have_run(monkeypatch):
 
         with pytest.raises(ConnectionLostError, match="'charge' may or may not have run"):
             client.call("charge")
+
+
+def test_a_stopped_node_in_this_process_goes_on_serving_a_client_that_has_called():
+    with LocalCluster({"a": [], "b": []}) as cluster, Client(cluster.nodes["b"].url) as client:
+        client.call("echo", 1)
+        cluster.stop_node("b")
+
+        assert client.call("echo", 2) == 2
+
+
+@pytest.mark.parametrize(
+    ("end", "name", "state"), [("stop_node", "a", "stopped"), ("stop_node", "c", "stopped"), ("kill", "c", "dead")]
+)
+def test_only_a_connected_cluster_lists_a_node_that_has_ended(end, name, state):
+    """The node "a" goes on coordinating the runs of its cluster, so it still answers."""
+    with LocalCluster({"a": [], "b": [], "c": []}) as cluster:
+        url = cluster.nodes["b"].url
+        with Client(url) as client, ConnectedCluster(url, name="guest") as guest:
+            assert client.status().states == guest.status().states == dict.fromkeys("abc", "up")
+            getattr(cluster, end)(name)
+            others = {each: "up" for each in "abc" if each != name}
+
+            until(lambda: client.status().states == others)
+            until(lambda: guest.status().states == others | {name: state})

@@ -174,6 +174,11 @@ class ClientRuns:
     def __len__(self) -> int:
         return len(self._served)
 
+    @property
+    def are_needed(self) -> bool:
+        """Whether a client has a run here, or an answer that it has not confirmed."""
+        return bool(self._served or self._answered)
+
     def begin(self, peer: Peer, submit: Submit, send: Callable[[Message], None] | None = None) -> None:
         """Run a workflow for the other end of a connection.
 
