@@ -65,6 +65,7 @@ class Placements:
         latest: Returns the function that a name stands for.
         nodes: Returns the resources of each running node.
         is_registered: Returns whether the user has registered a function under a name, and so has chosen its place.
+        has_processes: Whether steps run in other processes, where the cluster is a `Client` without placed functions.
         places: The place of each placed function. If it is empty, no method needs to be called.
         is_here: Whether the steps run on threads of this process instead of the nodes.
     """
@@ -72,6 +73,7 @@ class Placements:
     latest: Callable[[FunctionName], Any] = lambda _: None
     nodes: Callable[[], Mapping[str, Collection[str]]] = dict
     is_registered: Callable[[FunctionName], bool] = lambda _: False
+    has_processes: bool = False
     places: dict[str, Place] = field(default_factory=dict)
     is_here: bool = False
 
@@ -84,7 +86,7 @@ class Placements:
 
     def for_threads(self) -> Placements:
         """Return the same functions for steps that run in this process."""
-        return replace(self, is_here=True)
+        return replace(self, is_here=True, has_processes=False)
 
     def wanted(self) -> Wanted:
         """Return the placed functions as they are defined now."""
@@ -101,7 +103,19 @@ class Placements:
 
     def reached(self, values: Iterable[Any], names: Iterable[str] = ()) -> set[str]:
         """Return the placed functions that work with these values may call. See `Callees`."""
-        return Callees(self.wanted(), values, names).found
+        search = Callees(self.wanted(), values, names)
+        self.warn_of_submitted(search.submitted)
+        return search.found
+
+    def warn_of_submitted(self, functions: Collection[str]) -> None:
+        """Warn if these placed functions lose their place when a step submits them."""
+        if functions and self.has_processes:
+            warn_caller(
+                f"{self.needs(functions)}, but a step on a node process submits a copy, which may run on the wrong "
+                f"node. Submit the name instead, as in submit({min(functions)!r}, ...)",
+                RuntimeWarning,
+                repeats=False,
+            )
 
     def nodes_for(self, functions: Iterable[str]) -> list[str]:
         """Return the nodes that can run all of these placed functions."""
@@ -184,6 +198,7 @@ class _Search:
     def __init__(self, placements: Placements) -> None:
         self._latest = placements.latest
         self._is_registered = placements.is_registered
+        self._warn_of_submitted = placements.warn_of_submitted
         self._wanted = placements.wanted()
         self._has_code: dict[int, bool] = {}
         self._searches: dict[Hashable, Callees] = {}
@@ -219,6 +234,7 @@ class _Search:
             if function != SENT_FUNCTION:
                 values.append(self._latest(function))
             self._searches[key] = Callees(self._wanted, values, classes=self._classes.values() if uses_results else ())
+            self._warn_of_submitted(self._searches[key].submitted)
         return self._searches[key]
 
     def _is_more_than_data(self, value: Any) -> bool:

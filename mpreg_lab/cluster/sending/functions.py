@@ -83,7 +83,7 @@ class FunctionRegistry:
         self._late_location = LateLocation()
         self._joined = JoinedNodes(launcher)
         self._deleted = DeletedVariables(self._versions, self._release, self._collect)
-        self.placements = Placements(self.latest, self._resources_of_nodes, self._is_registered)
+        self.placements = Placements(self.latest, self._resources_of_nodes, self._is_registered, by_code)
 
     @property
     def placed(self) -> Mapping[FunctionName, Registration]:

@@ -49,7 +49,9 @@ class GuestFunctions:
         self.placed: dict[FunctionName, Registration] = {}
         self.resources: dict[str, Sequence[str]] = {}
         """The resources of each node, when the nodes were last listed."""
-        self.placements = Placements(self.latest, lambda: self.resources, lambda name: name in self.placed)
+        self.placements = Placements(
+            self.latest, lambda: self.resources, lambda name: name in self.placed, has_processes=True
+        )
         self._of_cluster: set[FunctionName] = set()
         """The names that both have, and for which the last step has called the function of the cluster."""
         self._examined: dict[FunctionName, int] = {}

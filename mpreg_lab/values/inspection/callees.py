@@ -67,6 +67,7 @@ class Callees:
 
     Attributes:
         found: The names of the wanted functions that the work reaches.
+        submitted: The names of those that it passes to `submit` or `map` of a cluster, and does not call there.
         classes: The classes of the user that it reaches.
     """
 
@@ -74,6 +75,7 @@ class Callees:
         self, wanted: Wanted, values: Iterable[Any], names: Iterable[str] = (), classes: Iterable[type] = ()
     ) -> None:
         self.found: set[str] = set()
+        self.submitted: set[str] = set()
         self.classes: list[type] = []
         self._wanted = wanted
         self._names = set(names)
@@ -139,6 +141,7 @@ class Callees:
         if any(map(_is_cluster, outer.values())):  # What the function submits there is a step with a place of its own.
             submitted = only_submitted(code)
             steps = {name for name, pools in submitted.items() if all(_is_cluster(outer.get(each)) for each in pools)}
+            self.submitted.update(filter(None, [self._wanted.names.get(identity(outer.get(name))) for name in steps]))
             outer = {name: value for name, value in outer.items() if name not in steps}
         self._add([*outer.values(), *map(variables.get, named.in_texts)], 0)
         self._add([sys.modules.get(module) for _, module, _ in named.imports], 0)

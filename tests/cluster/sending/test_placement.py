@@ -121,6 +121,25 @@ def test_only_the_registered_method_and_the_registered_function_of_a_factory_are
         assert places_of(cluster, harmless) == {*NODES}
 
 
+@pytest.mark.slow
+def test_a_step_on_a_process_is_told_to_submit_the_name_of_a_placed_function():
+    def submits(item):
+        return cluster.submit(predict, item).result()
+
+    def submits_name(item):
+        return cluster.submit("predict", item).result()
+
+    def submits_another(item):
+        return cluster.submit(abs, item).result()
+
+    with registered(LocalCluster(NODES, processes=True, slots=4)) as cluster:
+        with pytest.warns(RuntimeWarning, match=r"predict\(\) needs the resource 'gpu'.* submit\('predict', "):
+            cluster.submit(submits, 0).result()
+
+        assert list(cluster.map(submits_name, range(3))) == ["lab"] * 3
+        assert cluster.submit(submits_another, -1).result() == 1
+
+
 def test_work_that_only_submits_a_placed_function_to_the_cluster_may_run_anywhere(cluster):
     def submits(item):
         found = [cluster.submit(predict, item).result(), *cluster.options(retries=1).map(predict, [item])]
