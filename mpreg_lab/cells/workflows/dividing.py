@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import ast
 from collections.abc import Collection, Mapping, Sequence
-from functools import cache
+from functools import cache, reduce
 from itertools import groupby, pairwise
 from types import FunctionType, ModuleType
 
@@ -24,6 +24,7 @@ from mpreg_lab.values.packing.blame import is_plain, is_serialisable
 from .brief_code import is_brief
 from .flow import Flow, Statement
 from .process_state import is_self_contained
+from .rewriting import call_place
 from .uses import accumulates
 
 _STAYS_ON_NODE = frozenset((Trait.LOCAL, Trait.ITERATOR, Trait.ADVANCED, Trait.FIGURE, Trait.WIDGET))
@@ -156,6 +157,7 @@ class Division:
                 or any(_has_identity(values[name]) for name in of_notebook & attached)
                 or not all(map(can_send, of_notebook))
                 or _changes_original(step, flow, of_notebook, values)
+                or (step.node.lineno not in kept and _calls_missing(step.node, of_notebook, values))
             ):
                 kept.add(step.node.lineno)
         if kept and not kept & {each.node.lineno for each in stretch}:
@@ -202,6 +204,21 @@ def _taken_from(values: Mapping[str, object], statement: Statement) -> set[str]:
     """Return the variables of the notebook that a statement or its functions read."""
     names = (*statement.inputs, *statement.effects.reads, *statement.late)
     return {name for name in names if not statement.inputs.get(name)} & values.keys()
+
+
+def _calls_missing(node: ast.stmt, names: Collection[str], values: Mapping[str, object]) -> bool:
+    """Whether a line calls a misspelt method of these variables. A step would ask the cluster for such a function."""
+    call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
+    if not isinstance(call, ast.Call):
+        return False
+    first, *attributes = ast.unparse(call.func).split(".")
+    if first not in names or not all(map(str.isidentifier, attributes)):
+        return False
+    try:
+        reduce(getattr, attributes, values[first])
+    except Exception:  # noqa: BLE001  # The notebook raises it again, at the user's line.
+        return True
+    return False
 
 
 def _has_identity(value: object) -> bool:

@@ -267,6 +267,14 @@ def test_the_lines_above_a_write_know_what_an_earlier_cell_has_registered(notebo
     assert run(notebook, "store.saved") == [["a", "b"]]
 
 
+@pytest.mark.parametrize(
+    "call", ["sales.drop_duplicate()", "sales.n.uniq()", "np.linalg.nrom(sales)", "[np.sqr(n) for n in sales.n]"]
+)
+def test_a_misspelt_method_above_a_write_gets_the_error_of_python(notebook, call):
+    with pytest.raises(NotationError, match=r"raised AttributeError: .* has no attribute"):
+        execute(notebook, f"sales = pd.DataFrame({{'n': store.load()}})\nx = {call}\nstore.save(x)")
+
+
 def test_lines_above_the_steps_are_in_the_graph(notebook):
     execute(notebook, "import math\nrows = store.load()\nx = square(rows[0]) | retries(1)")
 
