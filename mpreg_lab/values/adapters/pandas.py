@@ -55,7 +55,11 @@ def rules_for(kind: type) -> Rules | None:
 
 def attributes_set_on(table: Any) -> dict[str, Any]:
     """Return what the program has set on a DataFrame or a Series, as in `table.unit = "mm"`."""
-    return added_attributes(table, _OF_ANY_SERIES if table.ndim == 1 else _OF_EACH_FRAME)
+    added = added_attributes(table, _OF_ANY_SERIES if table.ndim == 1 else _OF_EACH_FRAME)
+    # patsy adds this to the tables of each formula. It cannot be pickled, and the models of statsmodels do without it.
+    if added and package_of(type(added.get("design_info"))) == "patsy":
+        del added["design_info"]
+    return added
 
 
 def _reduce_table(table: Any) -> Any:
