@@ -8,6 +8,7 @@ import os
 import sys
 from collections.abc import Callable, Collection
 from functools import cache, partial
+from itertools import compress, repeat
 from typing import Any, Literal, NamedTuple
 
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
@@ -39,7 +40,9 @@ class _Probe(NamedTuple):
 
 def _handler_counts(_: object) -> dict[str, int]:
     loggers = logging.root, *logging.root.manager.loggerDict.copy().values()
-    return {each.name: len(each.handlers) for each in loggers if isinstance(each, logging.Logger) and each.handlers}
+    # Large libraries have hundreds of loggers, and few have handlers. Placeholders lack the attribute.
+    with_handlers = compress(loggers, map(getattr, loggers, repeat("handlers"), repeat(None)))
+    return {each.name: len(each.handlers) for each in with_handlers if isinstance(each, logging.Logger)}
 
 
 def _environment(_: object) -> dict[bytes, bytes]:
