@@ -36,7 +36,8 @@ if find_spec("hypothesis"):
 
     # hypothesis parses each imported module of the project for constants to try, and has no setting against that. It
     # takes a minute, and makes the inputs of a test depend on the files that were collected with it.
-    providers.is_local_module_file = lambda _: False
+    # Nodes would follow a plain assignment, so each call of each test would carry it.
+    vars(providers).update(is_local_module_file=lambda _: False)
 
     # The number of random inputs that a test tries: by default, and in `.ci/run all`. An input has no time limit,
     # because the machine may be busy with other tests.
