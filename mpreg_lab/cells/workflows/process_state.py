@@ -181,7 +181,7 @@ def _uses_unknown_builtin(function: FunctionType) -> bool:
 def _needs_closer_look(kind: type) -> bool:
     if kind in (BuiltinFunctionType, functools._lru_cache_wrapper) or is_generator_class(kind):
         return True
-    methods = {name for base in kind.__mro__ if base is not Counter for name in vars(base)}
+    methods = {name for base in kind.__mro__ if base is not Counter for name in vars(base).copy()}
     return not methods.isdisjoint(("__next__", "__missing__"))
 
 
