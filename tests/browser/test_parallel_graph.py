@@ -48,7 +48,8 @@ def simulate(n, limit):
             fcntl.flock(gate, fcntl.LOCK_SH)
     return n % limit
 """
-LOOP = """%%mpreg_parallel --graph --always --retries 1
+# With --retries, each iteration is a batch of its own. One that may be repeated would print only at its end.
+LOOP = """%%mpreg_parallel --graph --always --retries 0
 out = []
 for n in range(200):
     out.append(simulate(n, limit))
