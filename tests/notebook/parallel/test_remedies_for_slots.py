@@ -77,9 +77,9 @@ def _on_threads(notebook, monkeypatch):
         from mpreg_lab import LocalCluster
         wanted, folder = 1, pathlib.Path.cwd()
         def f(i):
-            (folder / str(os.getpid())).touch()
+            (folder / f'{i}.{os.getpid()}').touch()  # Calls that create one file at once would get a warning.
             until_s = time.monotonic() + 60
-            while len(os.listdir(folder)) < wanted and time.monotonic() < until_s:
+            while len({file.suffix for file in folder.iterdir()}) < wanted and time.monotonic() < until_s:
                 time.sleep(0.01)
             return i, os.getpid()
         threads = LocalCluster(2, name='threads')
