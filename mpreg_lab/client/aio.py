@@ -244,12 +244,14 @@ class AsyncClient:
             return False
         return True
 
-    def call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
+    def call_now(self, step: Step, *, waits: bool, started: list[SingleCall] | None = None) -> SingleCall | None:
         """Call a function without a run, on any thread. Return None if that is not possible: see `begin_now`.
 
         Args:
             waits: See `begin`.
+            started: Receives the call before it starts, so that an interrupt of this method can cancel it.
         """
+        started = [] if started is None else started
         peer = self._session.peer
         is_over_socket = self._session.accepts_runs and self._session.sends_bytes
         if peer is None or not (is_over_socket or self._session.is_direct) or references(step):
@@ -259,7 +261,7 @@ class AsyncClient:
             return None
         self.check_room()
         if is_over_socket:
-            return self._send_call(step, waits=waits, is_trusted=peer.connection.trusted)
+            return self._send_call(step, started, waits=waits, is_trusted=peer.connection.trusted)
         if not (waits or self._share_values):
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
@@ -268,10 +270,11 @@ class AsyncClient:
         context = contexts[call.id] = CallerContext()
         if context.depends_on_libraries:
             self.check_assigned(context, (step,))
+        started.append(call)
         self._session.start_call(call)
         return call
 
-    def _send_call(self, step: Step, *, waits: bool, is_trusted: bool) -> SentCall | None:
+    def _send_call(self, step: Step, started: list[SingleCall], *, waits: bool, is_trusted: bool) -> SentCall | None:
         memo = None if waits else SubmittedMemo()  # A pickle only refers to the memory of an array.
         (arguments,), shared = argument_payloads((step,), memo, StepName, self._may_share, are_pickled=True)
         if shared:
@@ -287,6 +290,7 @@ class AsyncClient:
         call = SentCall(step, arguments, context.settings if is_trusted else "", self._new_run, cancel)
         contexts[call.id] = context
         call.on_end(partial(contexts.pop, call.id, None))
+        started.append(call)
         self._session.send_call(call)
         return call
 

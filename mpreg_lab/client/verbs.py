@@ -361,8 +361,7 @@ class Verbs(Executor, ABC):
         self.submitter.loop.check_not_here("call()", waits=True)
         step = Step(function, function, args, kwargs, cache=self.submitter.caches)
         with CancelledByInterrupt(self.submitter.loop) as started:
-            if (call := self.submitter.call_now(step, waits=True)) is not None:
-                started.append(call)
+            if (call := self.submitter.call_now(step, waits=True, started=started)) is not None:
                 wait(call, call.new_event(), None)
                 if call.answer is not None:
                     return call.result()

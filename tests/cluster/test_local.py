@@ -12,6 +12,7 @@ from typing import Any
 
 import pytest
 
+from mpreg_lab.client.session import Session
 from mpreg_lab.cluster.local import LocalCluster, find_cluster, running_clusters
 from mpreg_lab.errors import (
     ClusterSpecError,
@@ -741,6 +742,34 @@ def test_an_interrupt_cancels_the_run(shared, verb):
 
     assert cancelled.wait(PATIENCE_S)
     assert shared.call("echo", 1) == 1
+
+
+@pytest.mark.parametrize("transport", ["memory", "ws"])
+def test_an_interrupt_directly_after_a_call_has_left_cancels_it(transport, monkeypatch):
+    running, cancelled = threading.Event(), threading.Event()
+
+    async def hang() -> None:
+        running.set()
+        try:
+            await asyncio.get_running_loop().create_future()
+        finally:
+            cancelled.set()
+
+    name = "send_call" if transport == "ws" else "start_call"
+    send = getattr(Session, name)
+
+    def send_and_interrupt(session, call):
+        send(session, call)
+        assert running.wait(PATIENCE_S)
+        raise KeyboardInterrupt
+
+    with LocalCluster(1, transport=transport) as cluster:
+        cluster.register(hang)
+        monkeypatch.setattr(Session, name, send_and_interrupt)
+        with pytest.raises(KeyboardInterrupt):
+            cluster.call("hang")
+
+        assert cancelled.wait(PATIENCE_S)
 
 
 # --- from an event loop -------------------------------------------------------------------------------------------

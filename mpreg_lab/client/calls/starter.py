@@ -160,13 +160,13 @@ class Starter(Submitter):
             self.loop.call_soon(runs[0].limit, timeout)
         return runs[0]
 
-    def call_now(self, step: Step, *, waits: bool) -> SingleCall | None:
+    def call_now(self, step: Step, *, waits: bool, started: list[SingleCall] | None = None) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
         if self.placements.places and self.placements.called_by(step.function, (*step.args, *step.kwargs.values())):
             return None  # Only a run knows resources.
         # After a fork, this process has no thread that would pass on the answer.
         can_call = self.loop.alive and not step.cache and self.open_run() is None
-        return self.aio.call_now(step, waits=waits) if can_call else None
+        return self.aio.call_now(step, waits=waits, started=started) if can_call else None
 
     async def start_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
         """Async variant of `start`, for a workflow that does not grow."""
