@@ -16,7 +16,7 @@ shell = test_magics.shell
     [
         ("", range(20)),
         ("--processes", range(20, 40)),
-        pytest.param("--processes", range(300), marks=pytest.mark.weekly),
+        pytest.param("--processes", range(300), marks=[pytest.mark.weekly, pytest.mark.timeout(900)]),
     ],
     ids=["threads", "processes", "many"],
 )
