@@ -71,8 +71,10 @@ def test_iterations_can_share_the_cache_of_joblib(notebook):
 def test_the_files_of_a_function_that_joblib_caches_still_count(notebook):
     notebook.begin("""
         import joblib
+        from pathlib import Path
         def count(x, name):
-            before = int(open(name).read()) if os.path.exists(name) else 0
+            # The file is empty while the other node creates it.
+            before = int(Path(name).read_text() or 0) if os.path.exists(name) else 0
             with open(name, "r+" if before else "w") as file:
                 file.write(str(before + 1))
         cached = joblib.Memory("kept", verbose=0).cache(count)
