@@ -285,3 +285,26 @@ def convert(i):
     seen = notebook.compare(service.setup + function, "v = [convert(i) for i in range(3)]")
 
     assert (seen.here, seen.said) == (0, "")
+
+
+@pytest.mark.parametrize("first", ["pass", "ask(i)"], ids=["tried again", "not repeatable"])
+@pytest.mark.parametrize(("before", "emptied"), [("1", "count"), ("", "other")])
+def test_an_error_names_its_file_if_a_later_iteration_has_changed_it(notebook, service, before, emptied, first):
+    function = f"""
+Path("count").write_text({before!r})
+def work(i):
+    {first}
+    if i == 1:
+        Path({emptied!r}).write_text("")
+        return os.mkdir("done")
+    while not os.path.isdir("done"):
+        time.sleep(0.01)
+    return int(Path("count").read_text())
+"""
+    notebook.begin(service.setup + function)
+
+    seen = notebook.run("%%mpreg_parallel --always\nout = [work(i) for i in range(2)]")
+
+    assert isinstance(seen.error, ValueError)
+    named = [note.split(", which")[0] for note in seen.error.__notes__ if "has changed during the loop" in note]
+    assert named == (["This iteration has read 'count'"] if emptied == "count" else [])

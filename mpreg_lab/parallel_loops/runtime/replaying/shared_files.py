@@ -79,6 +79,11 @@ class SharedFiles:
                 return Conflict(_shared(path), _OVERTAKEN)
         return None
 
+    def written_ahead(self, effects: Effects) -> str | None:
+        """Return a file that an iteration has read, and that a later one may have written before its turn."""
+        others = effects.read.keys() - effects.changed.keys() - self._written
+        return next((path for path in sorted(others) if self._is_recent(version_of(path))), None)
+
     def stamp_anew(self, seen: Iterable[Effects | None]) -> None:
         """Update the stamps of a cached iteration. The cache has compared the contents, which outlast a stamp."""
         for effects in filter(None, seen):

@@ -81,6 +81,10 @@ _MAY_LACK = (
     "This ran in another process. If the cell works without the magic, that process probably lacks a setting of a "
     "library. Configure the library inside the function that the loop calls"
 )
+_WRITTEN_AHEAD = (
+    "This iteration has read {path}, which has changed during the loop. If a later iteration has written it, that may "
+    "be the cause: restore the file, and run the cell without the magic"
+)
 
 
 class Course(NamedTuple):
@@ -351,6 +355,7 @@ class ParallelRun:
                     self._player.play(iteration, returned.trace)
         except BaseException as error:
             self._add_notes(error)
+            self._name_changed_input(error, returned)
             is_first_of_node = error is returned.error and not self._replayed
             if is_first_of_node and not self._prepared.context.on_threads:
                 add_note(error, _MAY_LACK)
@@ -509,6 +514,7 @@ class ParallelRun:
                 self._course.body(variables)()
         except BaseException as error:
             self._add_notes(error)
+            self._name_changed_input(error, returned)
             raise
         self.reader.end_turn()
         self._replayed += 1
@@ -685,6 +691,13 @@ class ParallelRun:
         if len(self.waiting) > 1:
             later = "Later ones may have had effects, such as changed files"
             add_note(error, f"The variables hold the results of the earlier iterations. {later}")
+
+    def _name_changed_input(self, error: BaseException, returned: Returned) -> None:
+        """An error does not wait for the later iterations, so only the files can show what they have done."""
+        if returned.error is None or returned.effects is None or len(self.waiting) < 2:
+            return
+        if path := self._conflicts.files.written_ahead(returned.effects):
+            add_note(error, _WRITTEN_AHEAD.format(path=short(path)))
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
