@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import math
 import os
 import subprocess
 import sys
@@ -24,6 +25,8 @@ from mpreg_lab.system.processes import start_time_s
 from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports, version_of
 
 _IMPORT_S = 20.0
+_QUICKEST_INSTALLATION_S = 0.01
+"""Folders are not read again for so long. That releases the GIL, so the loop would send each call of a burst alone."""
 _PRINTS_VERSION = "import sys; sys.path[:] = sys.argv[2:]; print('', __import__(sys.argv[1]).__version__, sep='\\n')"
 
 
@@ -49,6 +52,8 @@ class LibraryVersions:
         self._launcher = launcher
         self._began_s = start_time_s() or runtime.time()
         self._folders: tuple[str, ...] = ()
+        self._folder_times: tuple[float | None, ...] = ()
+        self._folders_read_s = -math.inf
         self._installed: list[str] = []
         """The imported libraries whose files are younger than this process."""
         self._checked: Hashable = None
@@ -78,7 +83,13 @@ class LibraryVersions:
 
     def _state(self) -> Hashable:
         """Return what changes with each import, and with each installation."""
-        return state_of_imports(), *map(_changed_s, self._folders)
+        if runtime.monotonic() - self._folders_read_s >= _QUICKEST_INSTALLATION_S:
+            self._read_folders()
+        return state_of_imports(), self._folder_times
+
+    def _read_folders(self) -> None:
+        self._folders_read_s = runtime.monotonic()
+        self._folder_times = tuple(map(_changed_s, self._folders))
 
     def _occasion(self) -> Hashable:
         history = vars(sys.modules["__main__"]).get("In")
@@ -91,7 +102,8 @@ class LibraryVersions:
             _libraries[name] = _library_named(name)
         known = {name: library for name, library in _libraries.copy().items() if library is not None}
         self._folders = tuple({_folder_of(library.file) for library in known.values()})
-        self._checked = imports, *map(_changed_s, self._folders)
+        self._read_folders()
+        self._checked = imports, self._folder_times
         times = {name: _changed_s(library.file) for name, library in known.items() if name in sys.modules}
         installed = sorted(name for name, time_s in times.items() if time_s is None or time_s > self._began_s)
         if installed or self._installed:

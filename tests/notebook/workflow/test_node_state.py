@@ -2,10 +2,13 @@
 
 import shutil
 import sys
+import time
 import warnings
+from types import SimpleNamespace
 
 import pytest
 
+from mpreg_lab.cluster.sending import library_versions
 from tests.notebook.parallel.comparing import open_notebook
 
 WORKFLOW = "%%mpreg_workflow --assign\n"
@@ -207,6 +210,7 @@ def install(tmp_path, monkeypatch):
 
     def install(name, version, stated="{}"):
         names.add(name)
+        time.sleep(0.02)  # No installer is quicker.
         for old in site.glob(f"{name}*"):
             shutil.rmtree(old)
         info = site / f"{name}-{version}.dist-info"
@@ -286,3 +290,21 @@ def test_a_library_that_states_another_version_than_its_distribution_gets_no_war
     found, said = run(notebook, "found = cluster.submit(abs, -1).result()")
 
     assert (found, said.strip()) == (1, "")
+
+
+@pytest.mark.parametrize(("pause_s", "looks"), [(0.009, 0), (0.011, 1)])
+def test_the_calls_of_a_burst_do_not_each_look_for_an_installation(monkeypatch, tmp_path, pause_s, looks):
+    now_s = [0.0]
+    looked = []
+    monkeypatch.setattr(library_versions, "runtime", SimpleNamespace(monotonic=lambda: now_s[0], time=time.time))
+    monkeypatch.setattr(library_versions, "_changed_s", looked.append)
+    versions = library_versions.LibraryVersions(launcher=None)
+    versions._folders = (str(tmp_path),)
+    versions.is_current()
+    looked.clear()
+
+    now_s[0] += pause_s
+    for _ in range(100):
+        versions.is_current()
+
+    assert looked == [str(tmp_path)] * looks
