@@ -26,7 +26,10 @@ from mpreg_lab.values.inspection.libraries import imported_version, is_library, 
 
 _IMPORT_S = 20.0
 _QUICKEST_INSTALLATION_S = 0.01
-"""Folders are not read again for so long. That releases the GIL, so the loop would send each call of a burst alone."""
+"""The folders are read at most once in this time.
+
+Each read releases the GIL. With one for each call, the event loop would send the calls of a burst one by one.
+"""
 _PRINTS_VERSION = "import sys; sys.path[:] = sys.argv[2:]; print('', __import__(sys.argv[1]).__version__, sep='\\n')"
 
 
