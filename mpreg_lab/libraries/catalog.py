@@ -89,6 +89,9 @@ iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
 is_left_alone = _fact("builtins pathlib")
 """The iterators of the first modules leave the objects of the second packages alone, as `KFold.split` does."""
 
+evaluates_texts = _fact(r"(patsy|formulaic|numexpr)\..*")
+"""Calls whose texts are code that can name the caller's variables. A formula with `~` counts for any library."""
+
 is_self_contained = _fact(
     """_?(abc|array|ast|base64|binascii|bisect|blake2|builtins|bz2|cmath|collections|contextlib|copy|copyreg|csv)
     _?(dataclasses|datetime|decimal|difflib|enum|fnmatch|fractions|functools|genericpath|glob|gzip|hashlib|heapq|io)
@@ -146,6 +149,9 @@ of_processor_clock = _fact(r"time\.process_time")
 """`%%mpreg_parallel` asks for these too, because the lines of one iteration can run in two processes."""
 reads_clock = _fact("(utc)?now today (time|perf_counter|monotonic|(process|thread)_time)(_ns)? default_timer")
 """By the last name: any clock. Stages ask, because they run ahead of their loop, where each clock would differ."""
+gives_new_value = _fact(r"uuid\.uuid[1467] secrets\..* (os|posix|nt)\.urandom .*\.(now|utcnow|today)")
+makes_generator = _fact("default_rng RandomState Random SystemRandom SeedSequence")
+"""By the last name: without an argument, the calls that give other random numbers each time."""
 reads_date = _fact(r".*\.(now|utcnow|today) time\.(time|time_ns|strftime)")
 """Calls that are an input for the cache. Not `perf_counter` and `monotonic`, which only measure durations."""
 reads_date_if_bare = _fact(r"time\.(localtime|gmtime|ctime|asctime)")

@@ -21,6 +21,11 @@ class RunWithoutSteps(SavedRun):
         super().__init__(record, {name: outcome.values[name] for name in names})
         self.errors: dict[str, Exception] = {}
         self._source = source
+        self._imported = {name: outcome.values[name] for name in outcome.imported}
+
+    def __getitem__(self, name: str | tuple[Any, ...]) -> Any:
+        """Return a variable of the cell. As with steps, that can be an import."""
+        return self._imported[name] if name in self._imported else super().__getitem__(name)
 
     @property
     def _source_text(self) -> str:

@@ -66,6 +66,11 @@ class _Refused(BaseException):
     """Ends the listing. The text is the reason for users."""
 
 
+def budget_for(*, is_slow: bool, may_be_slow: bool) -> float:
+    """Return what the steps of some calls may cost in all. See `Facts` for the arguments."""
+    return SLOW_BUDGET_S if is_slow else BUDGET_S if may_be_slow else BRIEF_BUDGET_S
+
+
 def cost_of(value: object) -> float:
     """Return the seconds that it takes to give a value to a stage: to copy it, and to see that it is unchanged."""
     return _cost_of_reading(fingerprint(value))

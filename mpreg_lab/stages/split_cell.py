@@ -42,7 +42,11 @@ class Rests(NamedTuple):
 
 
 class SplitCell:
-    """A script without stages, and the plans for its loops."""
+    """A script without stages, and the plans for its loops.
+
+    Args:
+        inner_calls: The steps of the calls inside arguments, which the script has already.
+    """
 
     def __init__(
         self,
@@ -51,7 +55,9 @@ class SplitCell:
         source: Source,
         plans: Sequence[StagePlan],
         overtaken: frozenset[int],
+        inner_calls: Sequence[str],
     ) -> None:
+        self._inner_calls = inner_calls
         self._overtaken = overtaken
         self._script, self._lines, self._source = script, lines, source
         self._groups = dict(script.outcome.uses.groups)
@@ -80,7 +86,7 @@ class SplitCell:
 
     def rests(self) -> Rests:
         """Describe the stages of the script that `build` returns."""
-        moved: list[str] = []
+        moved = list(self._inner_calls)
         repeatable: dict[str, frozenset[str]] = {}
         for name, shape in self._shapes.items():
             plans = self._plans[name] if shape != "whole" else []

@@ -32,13 +32,12 @@ from mpreg_lab.workflow.steps.keywords import COSTS
 
 from .code import function_of, listing_code
 from .fan_outs import StagePlan, shared_names
+from .inner_calls import InnerCalls
 from .items import (
-    BRIEF_BUDGET_S,
-    BUDGET_S,
-    SLOW_BUDGET_S,
     STEP_S,
     Costs,
     NoItems,
+    budget_for,
     cost_of,
     list_items,
     options_need_stages,
@@ -97,6 +96,8 @@ class Splitter:
         self._verdicts: dict[str, list[Verdict]] = {}
         self._plans: list[StagePlan] = []
         self._names: set[str] = set(draft.names)
+        self._namespace = namespace
+        self._inner_calls: InnerCalls | None = None
         cell, flow = self._cell, self._cell.read_flow
         verdicts = [] if flow is None else verdicts_of(flow, namespace, cell.groups, cell.lines.values())
         for verdict in verdicts:
@@ -134,6 +135,10 @@ class Splitter:
             is_dry: Whether the workflow only shows what a cell that waits would do.
         """
         self._can_continue = waits or is_dry
+        # A dry run needs the value of an argument to look for the call around it in the cache.
+        lifts_calls = waits or (is_dry and not self._source.may_be_cached)
+        if line.whole_arguments and line.name not in self._verdicts and lifts_calls:
+            return self._lift_inner_calls(line, variables)
         plans = []
         for verdict in self._verdicts.get(line.name, ()):
             if verdict.way != "stages":
@@ -169,6 +174,10 @@ class Splitter:
             if reason and step in lines:
                 lines[step] = replace(lines[step], why_whole=reason)
         plans, self._plans = self._plans, []  # They have all variables of the notebook.
+        inner_calls, self._inner_calls = self._inner_calls, None
+        self._namespace = {}
+        if inner_calls is not None:
+            script = inner_calls.add_to(script, lines)
         arguments = {each.line.name: each.arguments for each in script.evaluated}
         for plan in plans:
             if plan.verdict.form == "line" and not plan.is_moved:
@@ -181,7 +190,21 @@ class Splitter:
                 script = waiting_for_draws(script, plan.line, step)
                 reason = f"line {plan.verdict.statement.node.lineno} may draw random numbers"
                 lines[step] = replace(lines[step], waits=(*lines[step].waits, reason))
-        return SplitCell(script, lines, self._source, plans, self._overtaken(plans, script))
+        lifted = () if inner_calls is None else inner_calls.names
+        return SplitCell(script, lines, self._source, plans, self._overtaken(plans, script), lifted)
+
+    def _lift_inner_calls(self, line: Line, variables: Callable[[], dict[str, Any]]) -> Mapping[str, object]:
+        def can_send(name: str, value: object) -> bool:
+            is_run = type(value).__module__.startswith("mpreg_lab.")
+            return not (is_run or self._nodes.cannot_receive(value) or (callable(value) and self._nodes.places(name)))
+
+        if self._needs_options or not IS_ENABLED:
+            return {}
+        if self._inner_calls is None:
+            self._inner_calls = InnerCalls(self._source, self._cell, self._namespace, self._names, can_send)
+        if not self._inner_calls.has_calls(line) or not self._nodes.share_files():
+            return {}
+        return self._inner_calls.lift(line, variables())
 
     def _drawing_later(self, plan: StagePlan, script: Script) -> dict[StepName, int]:
         """Return the steps, with their groups, that continue a seed below moved calls and do not wait for them."""
@@ -353,7 +376,7 @@ class Splitter:
                 readers[name] = readers.get(name, 0) + 1
         for name in [name for name in readers if name not in plan.line.uses]:
             item_s += readers.pop(name) * cost_of(plan.variables[name])
-        budget_s = SLOW_BUDGET_S if division.is_slow else BUDGET_S if division.may_be_slow else BRIEF_BUDGET_S
+        budget_s = budget_for(is_slow=division.is_slow, may_be_slow=division.may_be_slow)
         return Costs(item_s, readers, budget_s)
 
     def _items(self, plan: StagePlan) -> list[Any]:

@@ -25,6 +25,7 @@ from .model import (
     with_references,
 )
 from .plan import MAX_STEPS, SENT_FUNCTION, function_name, unused
+from .steps.stand_ins import TooManyStepsError, failing_with
 
 Parameters = dict[str, tuple[ParameterValue, ...]]
 Items = tuple[int, Parameters]
@@ -64,6 +65,7 @@ class Growth:
 
     def __init__(self, workflow: GrowingWorkflow) -> None:
         self.groups = workflow.groups
+        self._is_of_cell = workflow.cell is not None
         self.waiting = {step.name: step for step in workflow.steps}
         self._fan_outs = {fan_out.step.name: fan_out for fan_out in workflow.fan_outs}
         self._members: dict[StepName, Group] = {}
@@ -155,11 +157,18 @@ class Growth:
             # The notation stops reading items after the first one that is too many.
             many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
             others = f", beside {len(self.waiting):,} of other lines and stages" if count <= MAX_STEPS else ""
-            raise WorkflowError(
+            message = (
                 f"{template.name!r} would have {many} steps{others}. "
-                f"The maximum is {MAX_STEPS:,} for all together: do more work in each",
-                step=template.name,
+                f"The maximum is {MAX_STEPS:,} for all together: do more work in each"
             )
+            if not self._is_of_cell:
+                raise WorkflowError(message, step=template.name)
+            # The other lines go on. Afterwards, the cell can make this one a single step.
+            function = failing_with(TooManyStepsError(message, step=template.name), function_name(template))
+            self.waiting[template.name] = Step(template.name, SENT_FUNCTION, (function,), cache=False, always_run=True)
+            del self._fan_outs[template.name]
+            self._skip_fan_outs_over(template.name)
+            return
         names = tuple([StepName(f"{template.name}[{i}]") for i in range(count)])
         del self._fan_outs[template.name]
         self._members[template.name] = Group(template.name, names, parameters)
@@ -170,6 +179,12 @@ class Growth:
         for i, name in enumerate(names):
             step = with_references(template, partial(self._member, position=i), plain=self._plain)
             self.waiting[name] = msgspec.structs.replace(step, name=name)
+
+    def _skip_fan_outs_over(self, failed: StepName) -> None:
+        """Replace the fan-outs over a step that will fail by one step each, which is skipped."""
+        for name in [name for name, each in self._fan_outs.items() if each.items == failed]:
+            self.waiting[name] = _needing(self._fan_outs.pop(name).step, [Ref(failed)])
+            self._skip_fan_outs_over(name)
 
     def _member(self, ref: Ref, position: int = 0) -> Ref | list[Ref]:
         """Return the reference that replaces one to a fan-out, or to the item at a position."""

@@ -20,6 +20,7 @@ from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
+from mpreg_lab.values.inspection.texts import is_formula
 
 from .handled import handled_by
 from .item_paths import OwnCall, is_of_one_item
@@ -108,6 +109,8 @@ class Effects:
         called: The functions of the user that it calls itself.
         local: Its calls whose results cannot be sent.
         printing: Its calls that print.
+        drawing: Its calls that may draw from a global random generator.
+        with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
         compared: The objects that its functions compare with `is`, and get from several arguments or variables.
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
@@ -145,6 +148,8 @@ class Effects:
     called: set[Code] = field(default_factory=set)
     local: set[ast.AST] = field(default_factory=set)
     printing: set[ast.AST] = field(default_factory=set)
+    drawing: set[ast.Call] = field(default_factory=set)
+    with_formulas: set[ast.Call] = field(default_factory=set)
     compared: set[Object] = field(default_factory=set)
     compares_with_module: bool = False
     registers_callback: bool = False
@@ -558,6 +563,8 @@ class Reader:
     def _act(self, act: Act) -> None:
         self._effects.acts.add(act)
         self._prints += act is Act.PRINTS
+        if act is Act.DRAWS and self._own_call is not None:
+            self._effects.drawing.add(self._own_call)
         if act in FILE_ACTS and self._own_call is not None:
             self._effects.outside.add(self._own_call)
             if act is Act.WRITES_FILE:
@@ -812,8 +819,10 @@ class Reader:
             value = self._evaluate_call(node)
             self._effects, found = effects, self._effects
             effects.reads |= found.reads
+            effects.defined |= found.defined
             effects.texts |= found.texts
             effects.acts |= found.acts
+            effects.drawing |= found.drawing
             effects.accesses |= found.accesses
             effects.paths |= found.paths
             effects.writes_file |= found.writes_file
@@ -1068,6 +1077,17 @@ class Reader:
                 self.on_name(self._name(name, call.node))
                 if call.name in ("query", "eval"):
                     self._act(Act.NEEDS_NAMESPACE)
+        if not self._calls:
+            self._read_formulas(call, is_code=evaluates or bool(catalog.evaluates_texts(call.origin)))
+
+    def _read_formulas(self, call: LibraryCall, *, is_code: bool) -> None:
+        """Note a call that needs variables which only a text names. A step that is just this call would lack them."""
+        texts = [each.text for each in part(call.given) if each.text and (is_code or is_formula(each.text))]
+        columns = self._columns_given_to(call) if texts else ()
+        for name in sorted({word for text in texts for word in _WORD.findall(text)}):
+            if name not in columns and (name in self.variables or name in self._existing.namespace):
+                self.on_name(self._name(name, call.node))
+                self._effects.with_formulas.add(call.node)
 
     def _columns_given_to(self, call: LibraryCall) -> Collection[object]:
         """Return the columns of the data in `ols(formula, data)`, if that is a table of the notebook."""

@@ -54,6 +54,7 @@ class Facts:
         may_be_slow: Whether it has a loop or a recursion, or calls something of a library that may take long.
         pauses: Whether it calls `sleep` itself, and not in a function.
         logs: Whether it uses `logging`.
+        has_new_values: Whether it makes an id, a date or a generator that differs each time.
     """
 
     effects: Effects = field(default_factory=Effects)
@@ -69,6 +70,7 @@ class Facts:
     may_be_slow: bool = False
     pauses: bool = False
     logs: bool = False
+    has_new_values: bool = False
 
     @property
     def reads(self) -> set[str]:
@@ -269,6 +271,8 @@ class Surveyor(Reader):
             facts.extracts_apart = (facts.extracts_apart or not facts.may_write) and self._extracts_apart(call)
             facts.may_write = call.name
         facts.pauses |= call.name == "sleep" and not is_in_function
+        is_unseeded = catalog.makes_generator(call.name) and not (call.node.args or call.node.keywords)
+        facts.has_new_values |= bool(is_unseeded or catalog.gives_new_value(call.origin))
         facts.logs |= call.origin.startswith("logging.")
         facts.is_slow |= catalog.is_slow_in_workflow(call.name)
         is_clock = bool(call.origin and catalog.reads_clock(call.name))

@@ -4,6 +4,7 @@
     report = summarize(sales)             # a step
     report.to_sql("report", engine)       # in the notebook, after the run
 
+Lines without options become steps only by the rule of `stages/leaving.py`. The brief lines between them go along.
 A cell has one run, so its steps are one *stretch* of consecutive statements. These are translated as a cell of their
 own when the lines above them have run, because only their values tell which lines need the notebook too.
 """
@@ -11,7 +12,7 @@ own when the lines above them have run, because only their values tell which lin
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, reduce
 from itertools import groupby, pairwise
 from types import FunctionType, ModuleType
@@ -67,6 +68,8 @@ class Division:
         flow: That of the cell.
         statements: Its statements as they are written, from a flow that has them all in the notebook.
         with_options: The lines that must be steps.
+        with_work: The lines with calls that are worth a step.
+        staying: The lines that change, draw or write something.
         has_own_setup: See that function of `process_state.py`.
 
     Attributes:
@@ -77,17 +80,18 @@ class Division:
         self,
         flow: Flow,
         statements: Sequence[Statement],
-        namespace: Mapping[str, object],
         with_options: set[int],
         *,
+        with_work: Collection[int],
+        staying: Collection[int],
         has_own_setup: bool,
     ) -> None:
         self._has_own_setup = has_own_setup
         self._statements = statements
         self._with_options = with_options
         self.reasons: dict[int, str] = {}
-        self._in_notebook: set[int] = set()
-        self._slow = {each for each in statements if has_work(each.node) and not is_brief([each.node], namespace)}
+        self._in_notebook = {line for line in staying if not self.is_forced(line)}
+        self._with_work = {*with_work, *with_options}
         for above, below in pairwise(statements):
             if above.node.end_lineno == below.node.lineno:  # The text is divided between its lines.
                 self._in_notebook |= {above.node.lineno, below.node.lineno}
@@ -98,22 +102,35 @@ class Division:
         """Whether some lines must be steps."""
         return bool(self._with_options)
 
+    def is_forced(self, line: int) -> bool:
+        """Whether a line has options, or is between two that have."""
+        return min(self._with_options, default=0) <= line <= max(self._with_options, default=-1)
+
     def stretch(self, first_line: int = 0) -> Sequence[Statement]:
         """Return the statements from a line on with the most work between two that need the notebook. May be empty."""
         left = [each for each in self._statements if each.node.lineno >= first_line]
         runs = groupby(left, lambda each: each.node.lineno in self._in_notebook)
-        stretches = [list(statements) for needs_notebook, statements in runs if not needs_notebook]
-
-        def work(stretch: Sequence[Statement]) -> tuple[int, int]:
-            return len(self._slow.intersection(stretch)), sum(has_work(each.node) for each in stretch)
-
+        stretches = [self._trimmed(list(statements)) for needs_notebook, statements in runs if not needs_notebook]
         stretches = [each for each in stretches if self._with_options <= {one.node.lineno for one in each}]
-        best = max(reversed(stretches), key=work, default=[])
-        return best if any(work(best)) or self._with_options else []
 
-    def reject(self, stretch: Sequence[Statement]) -> None:
-        """Keep all statements of a stretch in the notebook."""
-        self._in_notebook.update(each.node.lineno for each in stretch)
+        def work(stretch: Sequence[Statement]) -> int:
+            return sum(each.node.lineno in self._with_work for each in stretch)
+
+        return max(reversed(stretches), key=work, default=[])
+
+    def _trimmed(self, statements: Sequence[Statement]) -> Sequence[Statement]:
+        """Return some statements from the first to the last one with work, and the constants directly above these."""
+        positions = [at for at, each in enumerate(statements) if each.node.lineno in self._with_work]
+        if not positions:
+            return []
+        first = positions[0]
+        while first and not has_work(statements[first - 1].node):  # `out = []` belongs to its loop.
+            first -= 1
+        return statements[first : positions[-1] + 1]
+
+    def reject(self, statements: Iterable[Statement]) -> None:
+        """Keep some statements in the notebook."""
+        self._in_notebook.update(each.node.lineno for each in statements)
 
     def accepts(self, stretch: Sequence[Statement], flow: Flow, values: Mapping[str, object]) -> bool:
         """Return whether the steps of a stretch do what the notebook would. If not, `stretch` chooses another one.
@@ -157,6 +174,7 @@ class Division:
                 or any(_has_identity(values[name]) for name in of_notebook & attached)
                 or not all(map(can_send, of_notebook))
                 or _changes_original(step, flow, of_notebook, values)
+                or not of_notebook.isdisjoint(_replaced_after_change(step, flow))
                 or (step.node.lineno not in kept and _calls_missing(step.node, of_notebook, values))
             ):
                 kept.add(step.node.lineno)
@@ -172,8 +190,7 @@ class Division:
 
     def _of_unknown_state(self, stretch: Sequence[Statement], flow: Flow, values: Mapping[str, object]) -> set[int]:
         """Return the lines that may depend on the notebook's process. Those between lines with options cannot stay."""
-        forced = range(min(self._with_options, default=0), max(self._with_options, default=-1) + 1)
-        lines = {each.node.lineno for each in stretch} - {*forced}
+        lines = {each.node.lineno for each in stretch if not self.is_forced(each.node.lineno)}
         statements = [each for each in (*flow.here, *flow.steps) if each.node.lineno in lines]
         if not self._has_own_setup:
             statements = [
@@ -224,6 +241,12 @@ def _calls_missing(node: ast.stmt, names: Collection[str], values: Mapping[str, 
 def _has_identity(value: object) -> bool:
     """Whether a copy of a value may behave differently, because it is neither data nor code."""
     return not isinstance(value, FunctionType | ModuleType | type) and not is_plain(value)
+
+
+def _replaced_after_change(step: Statement, flow: Flow) -> set[str]:
+    """Return the variables that a step changes, and that then get another object. The changed one would not return."""
+    later = [each for each in flow.steps if each.position >= step.position]
+    return {name for each in later for name in each.effects.assigns if name in step.changed}
 
 
 def _changes_original(step: Statement, flow: Flow, names: Collection[str], values: Mapping[str, object]) -> bool:

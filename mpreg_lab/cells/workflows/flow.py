@@ -12,16 +12,17 @@ from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.reading.effects import Effects, Reader
+from mpreg_lab.cells.reading.effects import Effects, Reader, position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import look_up
-from mpreg_lab.workflow.steps.blocks import parts_in
+from mpreg_lab.workflow.steps.blocks import is_open_file, parts_in
 from mpreg_lab.workflow.steps.wrappers import owner_of
 
 from .refitting import (
@@ -163,6 +164,7 @@ class Rules:
         needs: Why statements among these must, by their lines. All passes add to it.
         refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
+        early_calls: In a cell of steps only, the positions of the calls in arguments that need no result.
     """
 
     assigns: bool
@@ -177,6 +179,7 @@ class Rules:
     may_be_cached: bool = True
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
+    early_calls: Collection[object] = ()
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
@@ -197,7 +200,7 @@ class Flow:
         latest: The last version of each variable that these assign or change.
         made_here: The statement in the notebook that has last assigned each variable.
         needed: The variables of the notebook that statements and their functions name.
-        unseen: The steps whose results lack a change, with its line. No later line of the cell can tell.
+        unseen: The steps whose results lack a change, with its line. Keeping it would cost parallelism.
         doubts: Messages about changes that are not followed.
         doubts_draws: Whether one of them says that random numbers do not follow a seed.
     """
@@ -217,6 +220,7 @@ class Flow:
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
         self._used_by_steps: set[str] = set()
         self._views: list[tuple[Statement, Value]] = []
+        self._told: set[str] = set()
         self._hooked: dict[Object, int] = {}
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
@@ -230,6 +234,10 @@ class Flow:
             effects = self._reader.read(each.node, is_shown=is_shown, assigns_globals=assigns_globals)
             self._add(Statement(position, each, effects, follows_removal=follows_removal))
             follows_removal |= effects.may_remove_files()
+        self.doubts += [
+            f"line {line} works on a copy of {name!r}, so the run lacks that change. To keep it, add --assign"
+            for name, line in self.unseen.items()
+        ]
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""
@@ -447,6 +455,7 @@ class Flow:
             names = arguments | in_code
             # A search of large data would slow down each cell.
             names = {name for name in names if not _is_long(self._namespace.get(name))}
+            names |= {name for name in self._read_on_node(statement) if is_open_file(self._namespace.get(name))}
         for name in sorted(names - self._values.keys()):
             if name in self._namespace and unsendable(self._namespace[name], name in arguments):
                 if self._can_run_here(statement):
@@ -454,6 +463,18 @@ class Flow:
                 elif not _calls_method_of(statement, name):  # Nodes on threads can share the object of a method.
                     self.rules.refused.add(statement.node.lineno)
                 return
+
+    def _read_on_node(self, statement: Statement) -> set[str]:
+        """Return the variables that a statement names outside of the calls which the notebook makes for it."""
+        calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
+        early = {part for call in calls if position_of(call) in self.rules.early_calls for part in ast.walk(call)}
+        early |= {
+            part
+            for each in ast.walk(statement.node)
+            if isinstance(each, ast.comprehension)
+            for part in ast.walk(each.iter)
+        }
+        return {name.id for name in free_names(statement.node) if name not in early}
 
     def _holder_of_function(self, statement: Statement, unsendable: Callable[[object, bool], bool]) -> str:
         """Return `project` for `project.predict(x)`, if only the function can be sent, and not that variable."""
@@ -682,29 +703,47 @@ class Flow:
         self._doubt_hidden_changes(statement)
         self._doubt_early_changes(statement)
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
-        is_unseen_fit = self._is_unseen_fit(statement, seeing)
-        for name in self.latest.keys() & seeing:
-            if is_unseen_fit or name not in statement.changed:
-                self.unseen[name] = statement.node.lineno
+        results = [name for name in seeing if name in self.latest]
+        is_for_run = not statement.changed and self._can_keep_for_run(statement, seeing)
+        is_unseen_fit = not is_for_run and self._is_unseen_fit(statement, seeing)
+        if is_for_run or (statement.changed and not is_unseen_fit):
+            statement.changed = [name for name in seeing if name in statement.changed or name in results]
+            for name in results:
+                self.unseen.pop(name, None)  # An earlier fit that no line has seen is overwritten.
+        else:
+            self.unseen |= dict.fromkeys(results, statement.node.lineno)
+        was_used = bool(statement.changed)
         if is_unseen_fit:
-            for name in seeing:
-                if name in self.latest and kept_fit(self.latest[name].maker.node):
+            for name in results:
+                if kept_fit(self.latest[name].maker.node):
+                    del self.unseen[name]
                     self.doubts.append(
                         f"{name!r} keeps its own fit, because later lines fit copies. In plain Python, those lines "
                         "would change this model too. To get that behavior, add --assign"
                     )
-            was_used = bool(statement.changed)
             statement.changed = []
-            if was_used and not is_bare_fit(statement.node):
-                return False
-        if not statement.changed and isinstance(statement.node, ast.Expr):
-            self.doubts += [
-                f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the notebook, "
-                "add --assign"
-                for name in seeing
-                if name not in self.latest
-            ]
+        # Of several fits in assignments, only the last one would stay in plain Python.
+        if not (is_unseen_fit and was_used and not is_bare_fit(statement.node)):
+            self._doubt_copies(statement, [name for name in seeing if name not in (*results, *statement.changed)])
         return bool(statement.changed)
+
+    def _can_keep_for_run(self, statement: Statement, seeing: Collection[str]) -> bool:
+        """Whether a statement can return the one result that it changes, without ordering lines or items."""
+        if len(seeing) != 1 or self.latest.keys().isdisjoint(seeing) or statement.written.is_fan_out:
+            return False
+        return not (self.calls_registered(statement) or self.calls_async(statement))
+
+    def _doubt_copies(self, statement: Statement, variables: Iterable[str]) -> None:
+        """Name the variables of the notebook of which a statement changes copies."""
+        for name in variables:
+            # A node warns of the copy of a random generator.
+            is_told = name in self._told or is_generator_class(type(self._namespace.get(name)))
+            if isinstance(statement.node, ast.Expr) or not is_told:
+                self._told.add(name)
+                self.doubts.append(
+                    f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the "
+                    "notebook, add --assign"
+                )
 
     def _is_used_after(self, name: str, statement: Statement) -> bool:
         if self._last_use.get(name, (-1,))[0] > statement.position:

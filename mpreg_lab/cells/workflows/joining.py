@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
 from itertools import pairwise
 
+from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
@@ -92,12 +93,13 @@ def _join_draws(flow: Flow) -> None:
     ]
     if not open_ended:
         return
+    on_nodes = [each for each in open_ended if not _draws_early(each, flow.rules)]
     seeded = flow.rules.seeded
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
         seeded = tuple(GLOBAL_GENERATORS)
     if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.has_only_steps else users)):
         if any(each.written.options for each in users):  # As one step, the lines would share their options.
-            unseeded = [each for each in open_ended if not _has_own_seed(each)]
+            unseeded = [each for each in on_nodes if not _has_own_seed(each)]
             if seeded and unseeded:
                 flow.doubts.append(
                     f"line {unseeded[0].node.lineno} may draw random numbers, which do not follow the seed of the "
@@ -114,10 +116,11 @@ def _join_draws(flow: Flow) -> None:
         if not seeded:
             return
         if flow.rules.has_only_steps:
-            flow.doubts.append(
-                f"line {open_ended[0].node.lineno} may draw random numbers, which do not follow the seed of the "
+            flow.doubts += [
+                f"line {each.node.lineno} may draw random numbers, which do not follow the seed of the "
                 "notebook. Set the seed in this cell, or add --assign"
-            )
+                for each in on_nodes[:1]
+            ]
             return
     if apart := _kept_apart([each for each in users if Act.SEEDS not in each.effects.own_acts]):
         for each in apart:
@@ -135,6 +138,15 @@ def _join_draws(flow: Flow) -> None:
     # A seed in a branch, a loop or a function may not be reached.
     is_certain = isinstance(first.node, ast.Expr) and isinstance(first.node.value, ast.Call)
     first.seeded = tuple(name for name in seeded if not (is_certain and name in first.effects.seeds))
+
+
+def _draws_early(statement: Statement, rules: Rules) -> bool:
+    """Whether the notebook makes all draws of a statement, as in `pd.Series(np.random.rand(3))`.
+
+    If the line ends up on a node as a whole, that node notices the draw.
+    """
+    calls = statement.effects.drawing
+    return bool(calls) and not statement.is_block and all(position_of(call) in rules.early_calls for call in calls)
 
 
 def _kept_apart(statements: Sequence[Statement]) -> list[Statement]:

@@ -213,7 +213,9 @@ class LostChanges:
             is_kept = name in self._final and self._uses.groups.get(name) != statements[0].group
         else:
             is_kept = name not in self._replaced
-        return "the notebook" if self._uses.assigns and is_kept else ""
+        if not is_kept or not (self._uses.assigns or self._uses.is_read_afterwards):
+            return ""
+        return "the run" if kind == "step" and not self._uses.assigns else "the notebook"
 
     # --- the variables of functions, and the process ---
 

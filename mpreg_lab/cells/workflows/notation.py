@@ -46,10 +46,12 @@ from mpreg_lab.workflow.steps.blocks import VALUE, Missing, body_of, with_global
 from mpreg_lab.workflow.steps.containers import TemporaryList, find
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.stand_ins import TooManyStepsError, failing_with
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 from .advice import advice_for
 from .captions import Evaluated, captions
+from .early_values import EarlyValues, Replacements
 from .export import GATE, described_cell
 from .export import to_notation as to_notation
 from .joined_items import joined_items
@@ -58,13 +60,29 @@ from .passing import is_only_passed
 from .reused_items import warning_of_reuse
 from .set_orders import SetOrders
 from .statements import free_name, items_of
-from .syntax import INNER_STEP, ITEM, ITEMS, KNOWN, ONCE, PART, PLACED_STEP, WITH_ITEMS, ZIP, Line, Source, show_source
+from .syntax import (
+    EARLY,
+    INNER_STEP,
+    ITEM,
+    ITEMS,
+    KNOWN,
+    ONCE,
+    PART,
+    PLACED_STEP,
+    WITH_ITEMS,
+    ZIP,
+    Line,
+    Source,
+    show_source,
+)
 from .syntax import format_error as format_error
 from .translation import Cell, translate
 from .views import views_of
 
 MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
+MOST_ITEMS = 50 * MAX_STEPS
+"""The same for a comprehension that a cell makes one step instead."""
 
 _BUILT_INTO_NODES = ("echo", "echos")
 _ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")
@@ -91,12 +109,14 @@ class Script(msgspec.Struct, frozen=True):
         lines: The line of each step, from 1. Members of a fan-out have the line of the fan-out.
         outcome: Where the final values of the variables are.
         evaluated: The lines of the notation.
+        scope: The variables with which the notebook has run its statements.
     """
 
     workflow: Workflow
     lines: dict[StepName, int]
     outcome: Outcome = msgspec.field(default_factory=Outcome)
     evaluated: tuple[Evaluated, ...] = ()
+    scope: dict[str, Any] = {}
 
 
 class Nested(NamedTuple):
@@ -144,6 +164,7 @@ class Draft:
         is_dry: bool = False,
         prepare: Prepare | None = None,
         around: Around = nullcontext,
+        early: EarlyValues | None = None,
     ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
 
@@ -157,12 +178,13 @@ class Draft:
             is_dry: Whether to refuse a cell that would do its work in the notebook.
             prepare: For `mpreg_lab.stages`.
             around: See `Around`.
+            early: Receives what the notebook evaluates. None: the cell cannot go on after its run.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
-        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare)
+        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare, early)
         evaluation.run_first(scope, around, is_dry=is_dry)
         evaluation.order_sets()
         evaluation.add_all(self._order)
@@ -244,6 +266,8 @@ def parse(
     is_placed: Callable[[str], bool] | None = None,
     needs_notebook: Callable[[str], bool] | None = None,
     ignores_options: bool = False,
+    replacements: Replacements = Replacements(),  # noqa: B008  # A tuple.
+    whole_lines: Collection[int] = (),
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -254,6 +278,7 @@ def parse(
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
         defers_annotations, has_stages, may_be_cached, is_placed, needs_notebook: See `Source`.
+        replacements, whole_lines: See `Source` too.
         ignores_options: Whether to find out what needs the notebook if no line has options. Do not build the result.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
@@ -264,6 +289,8 @@ def parse(
     source.defers_annotations, source.has_stages = defers_annotations, has_stages
     source.may_be_cached, source.is_placed = may_be_cached, is_placed
     source.needs_notebook = needs_notebook
+    source.replacements = replacements
+    source.whole_lines = whole_lines
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()
@@ -405,6 +432,10 @@ def _once() -> Callable[[object, Callable[[], object]], object]:
     return value
 
 
+def _as_it_is(_span: object, value: object) -> object:
+    return value
+
+
 def _known_value(text: str, function: Callable[..., object], /, *args: Any) -> object:
     """Return the value of an expression that must be known before the run."""
     if _uses_results(args):
@@ -427,11 +458,20 @@ class _Evaluation:
         cell: Its lines.
         evaluate: Evaluates expressions in the notebook.
         defaults: Options of the steps that do not have the option `retry`.
+        prepare, early: See `Draft.build`.
     """
 
     def __init__(
-        self, source: Source, cell: Cell, evaluate: Evaluate, defaults: Mapping[str, Any], prepare: Prepare | None
+        self,
+        source: Source,
+        cell: Cell,
+        evaluate: Evaluate,
+        defaults: Mapping[str, Any],
+        prepare: Prepare | None,
+        early: EarlyValues | None,
     ) -> None:
+        self._early = early
+        self._own_scope: dict[str, Any] = {}
         lines = cell.lines
         self._cell, self._prepare = cell, prepare
         self._outcome = dataclasses.replace(cell.outcome, ran_here=bool(cell.first), doubts=[])
@@ -459,7 +499,7 @@ class _Evaluation:
         needed = notebook.keys() - {WITH_ITEMS} if flow.rules.here else flow.needed & notebook.keys()
         names = {"__name__": "__main__"} | {name: notebook[name] for name in needed}
         if scope is None:
-            scope = names
+            scope = self._own_scope = names
             for name in {name for statement in flow.here for name in statement.detached} - flow.made_here.keys():
                 scope[name] = with_globals(scope[name], scope)
         else:
@@ -547,6 +587,7 @@ class _Evaluation:
             PART: _part,
             KNOWN: _known_value,
             ONCE: _once(),
+            EARLY: _as_it_is if self._early is None else self._early.note_argument,
             ZIP: zip,
         }
         local |= self._local(line) | {ITEMS: all_items}
@@ -564,17 +605,18 @@ class _Evaluation:
             total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
             if line.whole is not None and line.is_group and total > MAX_STEPS:
                 all_items = [values[0] if len(values) == 1 else values for values, _ in chain(calls, value)]
+            elif self._early is not None and len(calls) > MAX_FAN_OUT and not line.options:
+                calls += islice(value, MOST_ITEMS)
         if line.whole is not None and all_items is not None:
             return self._add_line(_LineSteps(line.whole), all_items)
         if line.whole is not None and made.items is not None:
             made.whole = self._add_line(_LineSteps(line.whole), Ref(made.items)).steps[0]
-        if len(calls) > MAX_FAN_OUT:
-            message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
-            raise self._source.error(line.statement.value, message, step=line.name)
-        self._calls += len(calls) if line.items is None else 0
-        if self._calls > MAX_STEPS:
-            message = f"with {line.name!r}, the workflow has more than {MAX_STEPS:,} steps. Split it into several"
-            raise self._source.error(line.statement.value, message, step=line.name)
+        if self._early is not None and line.is_group:
+            self._early.note_items(line.statement.value, list(line.variables), [values for values, _ in calls])
+        count = len(calls) if line.items is None else 0
+        if len(calls) > MAX_FAN_OUT or self._calls + count > MAX_STEPS:
+            return self._add_stand_in(made, len(calls))
+        self._calls += count
         if line.is_group:
             made.groups[line.name] = []
         for position, (_, (args, mappings, options)) in enumerate(calls):
@@ -595,6 +637,27 @@ class _Evaluation:
         if line.key_variables is not None:
             items = Ref(made.items) if made.items is not None else [_item(line, values) for values, _ in calls]
             self._known[items_of(line.name)] = items
+        return made
+
+    def _add_stand_in(self, made: _LineSteps, count: int) -> _LineSteps:
+        """Add a failing step for a fan-out with too many items. The cell makes it one step of its next run.
+
+        Raises:
+            NotationError: If the cell cannot do that.
+        """
+        line = made.line
+        if count > MAX_FAN_OUT:
+            message = f"{line.name!r} would have more than {MAX_FAN_OUT:,} steps. Do more work in each step"
+        else:
+            message = f"with {line.name!r}, the workflow has more than {MAX_STEPS:,} steps. Split it into several"
+        if self._early is None or line.options or not line.is_group or count > MOST_ITEMS:
+            raise self._source.error(line.statement.value, message, step=line.name)
+        made.position = 0
+        function = failing_with(TooManyStepsError(message, step=line.name), line.text)
+        step = self._add(made, line.name, SENT_FUNCTION, (function,), {}, {"cache": False}).step
+        self._groups[line.name] = Group(line.name, [step], {})
+        self._known[line.name] = _Members(Group(line.name, [step], {}), count)
+        self._known[items_of(line.name)] = []
         return made
 
     def script(self) -> Script:
@@ -619,7 +682,7 @@ class _Evaluation:
         workflow = Workflow(steps, returns, groups)
         if fan_outs:
             workflow = GrowingWorkflow(steps, returns, groups, fan_outs=fan_outs)
-        return Script(workflow, numbers, self._outcome, tuple([made.evaluated() for made in lines]))
+        return Script(workflow, numbers, self._outcome, tuple([made.evaluated() for made in lines]), self._own_scope)
 
     # --- steps ---
 
@@ -690,6 +753,8 @@ class _Evaluation:
         is_output = line.always_runs and "cache" not in options and line_of(name) == line_of(line.name)
         if options.get("cache") is False or is_output:
             options = {**options, "always_run": True}
+        if isinstance(options.get("resources"), Mapping):
+            self._warn_of_amounts(line)
         try:
             step = Step(name, function, args, kwargs, **{**defaults, **options})
         except (InvalidStepError, TypeError) as exc:  # TypeError: resources that cannot be iterated
@@ -706,6 +771,17 @@ class _Evaluation:
             return Ref(name)
         made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole))
         return Ref(name, (EACH,))
+
+    def _warn_of_amounts(self, line: Line) -> None:
+        """Dask and Ray count the amounts in `{"gpu": 1}`. Here, only the names choose the nodes."""
+        number = line.statement.lineno
+        text = (
+            f"line {number}: the amounts of resources are not counted, so as many steps run at once as their nodes "
+            "have slots. To run one at a time, add | limit(1)"
+        )
+        if text not in self._outcome.doubts and "limit" not in line.options:
+            self._outcome.doubts.append(text)
+            warn_at(text, UserWarning, self._source.file_with_lines(), number, __name__, None)
 
     def _ends(self, names: Sequence[StepName]) -> list[StepName]:
         """Return the names with those of its steps in place of each fan-out whose length is known."""
@@ -843,8 +919,8 @@ def _names_in(option: ast.expr | None) -> Sequence[ast.AST]:
 class _Members(TemporaryList):
     """The value of the name of a fan-out while expressions are evaluated."""
 
-    def __init__(self, group: Group) -> None:
-        super().__init__(map(Ref, group.steps))
+    def __init__(self, group: Group, repeats: int = 1) -> None:
+        super().__init__([*map(Ref, group.steps)] * repeats)
         self._group, self.name = group, group.name
 
     def __getitem__(self, index: Any) -> Any:

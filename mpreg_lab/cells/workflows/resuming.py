@@ -1,4 +1,11 @@
-"""Continues a cell whose run has failed because a value could not leave its node. That line runs in the notebook."""
+"""Finds what remains of a cell whose run could not make all its values.
+
+    roads = nx.path_graph(4)            # a step
+    weak = list(nx.bridges(roads))      # The generator cannot leave its node, so the notebook runs this line.
+    report = describe(weak)             # a step of a second run
+
+A comprehension with more items than a workflow has steps is one step of the second run.
+"""
 
 from __future__ import annotations
 
@@ -10,52 +17,96 @@ from mpreg_lab.cells.reading.library_calls import Act
 from .uses import Use, Uses
 
 
+class Progress(NamedTuple):
+    """How far a run has come, by the groups of its statements.
+
+    Attributes:
+        done: Those whose steps have all succeeded.
+        started: Those that have run some of their code.
+        unsent: Those with a value that cannot be sent.
+        too_long: The fan-outs with too many items.
+    """
+
+    done: Collection[int]
+    started: Collection[int]
+    unsent: Collection[int]
+    too_long: Collection[int]
+
+
 class Rest(NamedTuple):
     """What remains of a cell. Its texts have empty lines in place of the other statements.
 
     Attributes:
         versions: The step with the latest value of each variable, among the statements that have succeeded.
-        line: The first line whose value could not be sent.
-        in_notebook: The statements up to the last such line.
+        reason: Why the notebook runs lines. Empty: it runs none.
+        in_notebook: The statements up to the last one with a value that cannot be sent.
         on_nodes: The statements after it.
+        lines: All lines of these two.
+        whole_lines: Those of the comprehensions that must be one step.
         has_last: Whether the last statement of the cell is among them.
         groups: The groups of the statements that are left.
     """
 
     versions: dict[str, str]
-    line: int
+    reason: str
     in_notebook: str
     on_nodes: str
+    lines: frozenset[int]
+    whole_lines: frozenset[int]
     has_last: bool
     groups: frozenset[int]
 
 
-def rest_of(text: str, uses: Uses, done: Collection[int], failed: Collection[int]) -> Rest | None:
-    """Return what remains to do. None: that would repeat more than the failed lines, or what they have written.
-
-    Args:
-        done: The groups whose steps have all succeeded.
-        failed: Those with a result that cannot be sent.
-    """
-    repeated = [use for use in uses.statements if use.group in failed]
-    if any(Act.WRITES_FILE in use.acts for use in repeated) or _in_the_way(uses, done):
-        return None
-    return _rest(text, uses, done, repeated)
+def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
+    """Whether the notebook can run the statements of some groups. Options and registered functions need a step."""
+    lines = [use.line for use in uses.statements]
+    # In a cell of steps only, a line can use one below it.
+    return lines == sorted(lines) and not any(use.needs_step for use in uses.statements if use.group in groups)
 
 
-def needed_rest(text: str, uses: Uses, done: Collection[int], failed: Collection[int]) -> Rest | None:
-    """Like `rest_of`, for steps above a line in the notebook. It repeats as much as it takes to reach that line.
-
-    The seeded generators must be as they were before the run. None: a statement would add its data twice.
-    """
-    kept = set(done) - set(failed)
-    kept -= {use.group for use in uses.statements if use.keeps_seed or Act.SEEDS in use.acts}
-    while others := _in_the_way(uses, kept) or _downstream(uses, kept):
+def rest_of(text: str, uses: Uses, progress: Progress) -> Rest | None:
+    """Return what remains to do. None: the notebook cannot run it, or it would repeat an effect."""
+    kept = set(progress.done) - set(progress.unsent)
+    while others := _in_the_way(uses, kept) or _downstream(uses, kept) or _seeded_too_early(uses, kept):
         kept -= others
-    repeated = {*done, *failed} - kept
-    if any(use.accumulates for use in uses.statements if use.group in repeated):
+    left = [use for use in uses.statements if use.group not in kept]
+    unsent = [use for use in left if use.group in progress.unsent]
+    too_long = [use for use in left if use.group in progress.too_long]
+    if not (unsent or too_long) or any(use.has_options for use in too_long):
         return None
-    return _rest(text, uses, kept, [use for use in uses.statements if use.group in failed])
+    if not all(use.can_repeat for use in left if use.group in progress.started):
+        return None
+    boundary = max((max(use.lines) for use in unsent), default=0)
+    if not can_leave_to_notebook(uses, {use.group for use in left if use.line <= boundary}):
+        return None
+
+    open_lines = _open_lines(uses, kept)
+    versions: dict[str, str] = {}
+    for use in uses.statements:
+        if open_lines.isdisjoint(use.lines):
+            versions |= use.outputs
+    return Rest(
+        versions,
+        _reason(unsent, progress),
+        _only(text, {line for line in open_lines if line <= boundary}),
+        _only(text, {line for line in open_lines if line > boundary}),
+        frozenset(open_lines),
+        frozenset(use.line for use in too_long),
+        uses.last_line in open_lines,
+        frozenset(use.group for use in left),
+    )
+
+
+def _reason(unsent: Sequence[Use], progress: Progress) -> str:
+    if not unsent:
+        return ""
+    if unsent[0].group in progress.started:
+        return f"line {unsent[0].line} must run once more, because its value cannot be sent from the node"
+    return f"line {unsent[0].line} has an argument that cannot be sent to a node"
+
+
+def _only(text: str, lines: Collection[int]) -> str:
+    return "\n".join(line if number in lines else "" for number, line in enumerate(text.split("\n"), 1))
 
 
 def _open_lines(uses: Uses, done: Collection[int]) -> set[int]:
@@ -71,8 +122,7 @@ def _in_the_way(uses: Uses, done: Collection[int]) -> set[int]:
         if use.group not in done:
             needed |= use.mentions
         elif not open_lines.isdisjoint(use.lines):
-            if use.acts or use.calls_own_code:
-                found.add(use.group)  # It is a part of a statement that must run again.
+            found.add(use.group)  # It is a part of a statement that must run again.
         elif not needed.isdisjoint(use.outputs):
             found.add(use.group)  # An earlier statement would see its result.
     return found
@@ -87,26 +137,11 @@ def _downstream(uses: Uses, done: Collection[int]) -> set[int]:
             remade.update(use.outputs)
         elif not remade.isdisjoint(use.mentions):
             found.add(use.group)
-    return found - {use.group for use in uses.statements if use.accumulates}
+    return found - {use.group for use in uses.statements if not use.can_repeat}
 
 
-def _rest(text: str, uses: Uses, done: Collection[int], failed: Sequence[Use]) -> Rest | None:
-    if not failed:
-        return None
-    boundary = max(max(use.lines) for use in failed)
-    left = [use for use in uses.statements if use.group not in done]
-    if any(use.has_options and use.line <= boundary for use in left):
-        return None
-    open_lines = _open_lines(uses, done)
-    versions: dict[str, str] = {}
-    for use in uses.statements:
-        if open_lines.isdisjoint(use.lines):
-            versions |= use.outputs
-
-    def only(is_kept: Collection[int]) -> str:
-        return "\n".join(line if number in is_kept else "" for number, line in enumerate(text.split("\n"), 1))
-
-    first = only({line for line in open_lines if line <= boundary})
-    second = only({line for line in open_lines if line > boundary})
-    groups = frozenset(use.group for use in left)
-    return Rest(versions, failed[0].line, first, second, has_last=uses.last_line in open_lines, groups=groups)
+def _seeded_too_early(uses: Uses, done: Collection[int]) -> set[int]:
+    """Return the groups that have set or continued a seed, if a line that is left draws numbers too."""
+    if not any(Act.DRAWS in use.acts for use in uses.statements if use.group not in done):
+        return set()
+    return {use.group for use in uses.statements if use.group in done and (use.keeps_seed or Act.SEEDS in use.acts)}

@@ -15,7 +15,7 @@ from typing import Any
 
 from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, root_of
-from mpreg_lab.cells.reading.trees import at, copied_tree, has_only_names
+from mpreg_lab.cells.reading.trees import Comprehension, at, copied_tree, has_only_names
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
@@ -443,7 +443,14 @@ def size_of(value: ast.expr, namespace: Mapping[str, object]) -> int | range:
 
 def is_too_long(items: ast.ListComp | ast.DictComp, namespace: Mapping[str, object]) -> bool:
     """Whether a comprehension is known to have more items than a workflow has steps."""
-    return math.prod(_length(level.iter, namespace) for level in items.generators) >= MAX_STEPS
+    return count_items(items, namespace) >= MAX_STEPS
+
+
+def count_items(loop: ast.For | Comprehension, namespace: Mapping[str, object]) -> int:
+    """Return the number of items of a loop, as far as it is known without running code."""
+    levels = levels_of(loop)[0] if isinstance(loop, ast.For) else loop.generators
+    iterables = [level.iter for level in levels] or [vars(loop)["iter"]]
+    return math.prod(_length(each, namespace) for each in iterables)
 
 
 def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
@@ -468,6 +475,8 @@ def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
             | ast.Call(ast.Attribute(whole, "iterrows" | "itertuples" | "to_numpy"))
         ):
             return _rows(whole, namespace) or (1 if isinstance(node, ast.Subscript) else _length(whole, namespace))
+        case ast.Attribute(whole):  # A column.
+            return _rows(whole, namespace) if node.attr in getattr(_table(whole, namespace), "columns", ()) else 1
         case ast.Name(name):
             known = namespace.get(name)
             if isinstance(known, list | tuple | range | set | dict | str):
@@ -479,9 +488,15 @@ def _length(node: ast.expr, namespace: Mapping[str, object]) -> int:
 
 def _rows(node: ast.expr, namespace: Mapping[str, Any]) -> int:
     """Return the number of rows of a table in a variable, or 0. A loop over the table itself gets its columns."""
-    known: Any = namespace.get(getattr(node, "id", ""))
+    table = _table(node, namespace)
+    return 0 if table is None else len(table)
+
+
+def _table(node: ast.expr, namespace: Mapping[str, object]) -> Any:
+    """Return the table in a variable. None for other expressions."""
+    known = namespace.get(getattr(node, "id", ""))
     kind = type(known)
-    return len(known) if kind.__name__ == "DataFrame" and catalog.of_tables(f"{kind.__module__}.") else 0
+    return known if kind.__name__ == "DataFrame" and catalog.of_tables(f"{kind.__module__}.") else None
 
 
 def _number(node: ast.expr, namespace: Mapping[str, object]) -> int | None:

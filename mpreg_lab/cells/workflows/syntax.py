@@ -37,6 +37,7 @@ from mpreg_lab.workflow.steps.step_options import (
 )
 from mpreg_lab.workflow.steps.text import plain
 
+from .early_values import Replacements, span_of
 from .placed_arguments import called_in, consumes_map, parts_for_notebook
 
 FILENAME = "<workflow>"
@@ -72,6 +73,8 @@ class Source:
         may_be_cached: Whether its steps may use the cache. See `Reader`.
         is_placed: Returns whether the function of a name may call one that only some nodes may run.
         needs_notebook: Returns whether the function of a name changes variables, of which a step would have copies.
+        replacements: The parts that the notebook has evaluated for an earlier run of the same cell.
+        whole_lines: The lines of the comprehensions that have proved too long for a fan-out.
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
@@ -84,6 +87,8 @@ class Source:
         self.seeded: tuple[str, ...] = ()
         self.is_placed: Callable[[str], bool] | None = None
         self.needs_notebook: Callable[[str], bool] | None = None
+        self.replacements = Replacements()
+        self.whole_lines: Collection[int] = ()
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
 
@@ -100,7 +105,7 @@ class Source:
                 raise self.error_at(line, found.start(), found.end(), message)
         if len(self.lines) > MAX_STEPS + 2:  # Fewer cannot be too many, with a magic and the results to return.
             self._check_length()
-        return parse_module(self.text, FILENAME)
+        return self.replacements.apply(parse_module(self.text, FILENAME))
 
     def _check_length(self) -> None:
         """Refuse too many statements before they are parsed. Their syntax tree needs kilobytes for each."""
@@ -261,6 +266,8 @@ KNOWN = "__known__"
 """The name of a function that returns a value that must be known before the run."""
 ONCE = "__once__"
 """The name of a function that calls another one, but only once for each place in the text."""
+EARLY = "__early__"
+"""The name of `EarlyValues.note_argument`."""
 ITEM = "__item__"
 """The name of the loop variables of a fan-out over a result, as a tuple of references."""
 ITEMS = "<items>"
@@ -332,6 +339,7 @@ class Line:
         inner_steps: How many expressions with results its arguments contain.
         whole: The line that takes the place of a fan-out with too many items, which it finds in `ITEMS`.
         local_calls: The calls of named functions inside arguments, which run in the notebook.
+        whole_arguments: Those that are a whole argument of a single step, so that a reference could take their place.
     """
 
     statement: ast.Assign | ast.Expr
@@ -366,6 +374,7 @@ class Line:
         self.waits: tuple[Wait, ...] = ()
         self.always_runs = self.is_expression = False
         self.local_calls: list[ast.Call] = []
+        self.whole_arguments: list[ast.Call] = []
 
     def read(self, name: StepName, assignment: Assignment, kind: Kind) -> Self:
         """Parse an assignment.
@@ -662,7 +671,10 @@ class Line:
             case _:
                 self._note_names(node)
                 self._note_calls(node)
-                return self._evaluated_once(node, node)
+                is_of_fan_out = self.is_group or self.items is not None
+                if isinstance(node, ast.Call) and not (is_of_fan_out or self._is_unpacking):
+                    self.whole_arguments.append(node)
+                return self._evaluated_once(node, _noted(node))
         return node
 
     def _evaluated_once(self, node: ast.expr, code: ast.expr) -> ast.expr:
@@ -922,6 +934,14 @@ def _limit_items(function: ast.Lambda) -> None:
     module = ast.Call(ast.Name("__import__", ast.Load()), [ast.Constant("itertools")], [])
     items = ast.Call(ast.Attribute(module, "islice", ast.Load()), [function.body, ast.Constant(MAX_STEPS + 1)], [])
     function.body = ast.copy_location(ast.List([ast.Starred(items, ast.Load())], ast.Load()), function.body)
+
+
+def _noted(argument: ast.expr) -> ast.expr:
+    """Return code that evaluates an argument, and keeps its value if evaluating it again could make a difference."""
+    if not any(isinstance(part, ast.Call) for part in ast.walk(argument)):
+        return argument
+    span = ast.Constant(cast("Any", span_of(argument)))
+    return ast.copy_location(ast.Call(ast.Name(EARLY, ast.Load()), [span, argument], []), argument)
 
 
 def _with_items(variable: ast.Name, keys: list[ast.expr]) -> ast.expr:

@@ -137,6 +137,8 @@ def translate(
     has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
     rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded, stated=stated)
     rules.may_be_cached = source.may_be_cached
+    if cell is not None and has_only_steps:
+        rules.early_calls = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
     if stays:
         rules = dataclasses.replace(rules, here=len(written), reason=stays)
     if not has_only_steps:
@@ -171,10 +173,12 @@ def _keep_notation(
     cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str], rules: Rules
 ) -> bool:
     """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
-    skipped = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    flow = linked_flow(written, namespace, dataclasses.replace(rules, skipped=skipped, on_nodes=set()))
+    flow = linked_flow(written, namespace, dataclasses.replace(rules, skipped=rules.early_calls, on_nodes=set()))
     if not _must_stay_notation(flow):
         if _needs_repair(flow):
+            return False
+        without_options = [each for each in flow.steps if not (each.written.options or flow.calls_registered(each))]
+        if any(_is_too_long(each, source, namespace) for each in without_options):
             return False
         cell.only_waits = any(each.waits or any(too_early(each, [each.node])) for each in flow.steps)
         if cell.only_waits:
@@ -265,6 +269,14 @@ def _needs_repair(flow: Flow) -> bool:
     return any(_is_misread(each, flow) for each in others)
 
 
+def _is_too_long(statement: Statement, source: Source, namespace: Scope) -> bool:
+    """Whether a statement is a comprehension that is known to have too many items for a fan-out."""
+    value = vars(statement.node).get("value")
+    if not isinstance(value, ast.ListComp | ast.DictComp):
+        return False
+    return statement.node.lineno in source.whole_lines or is_too_long(value, namespace)
+
+
 def _is_misread(statement: Statement, flow: Flow) -> bool:
     """Whether the notation would take a statement apart, or look up its functions, differently from Python."""
     node, effects = statement.node, statement.effects
@@ -293,6 +305,8 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
             return call.attr.startswith("_") and call is not top
         if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
             return False
+        if call in effects.with_formulas:
+            return True
         if statement.uses_result(call.func) and ast.unparse(call.func) not in statement.written.by_name:
             return True
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
@@ -464,7 +478,10 @@ class _Translation:
         if not isinstance(statement.node, ast.Assign | ast.Expr):
             return False
         written, node = statement.written, copied_tree(statement.node)
-        if isinstance(node.value, ast.ListComp | ast.DictComp) and is_too_long(node.value, self._namespace):
+        if _is_too_long(statement, self._source, self._namespace):
+            if written.loop is None and has_work(getattr(*call_place(node))):
+                note = f"line {node.lineno} has more items than a workflow can have steps, so it is one step"
+                self._source.doubts.append(Note(note))
             return False
         if not self._needs_python(statement) and self._try_line(statement, node):
             return True

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import ast
-from collections.abc import Mapping, Sequence
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
@@ -11,6 +12,7 @@ from typing import Any
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.effects import POLICY, Effect
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
@@ -47,6 +49,10 @@ class Use:
         is_serial: Whether it has a loop or an `apply` whose items are not steps.
         is_brief: Whether its code usually takes little time.
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
+        can_repeat: Whether `POLICY` allows a second run of it.
+        needs_step: Whether the notebook cannot run it, as with options or a function that only the cluster has.
+        may_hide_change: Whether it may change an input in a way that the cell does not follow.
+        is_assignment: Whether it only assigns variables.
         accumulates: See the function.
         only_inserts: See `shared_places.only_inserts`.
         existing_files: The absolute paths of `shared_places.existing_files`, with their sizes before the run.
@@ -74,6 +80,10 @@ class Use:
     is_serial: bool
     is_brief: bool
     has_writing_items: bool
+    can_repeat: bool
+    needs_step: bool
+    may_hide_change: bool
+    is_assignment: bool
     accumulates: bool
     only_inserts: bool
     existing_files: dict[str, int]
@@ -95,6 +105,7 @@ class Uses:
         followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
         collected: The steps with the variables in which `for` statements collect results.
         with_files: The groups whose code may use files, each with whether it may change them.
+        is_read_afterwards: Whether the user can read all variables afterwards, in the notebook or in the run.
         ordered_stages: The stages of the loops whose authors have not declared the items independent.
     """
 
@@ -111,6 +122,7 @@ class Uses:
     with_files: dict[int, bool] = field(default_factory=dict)
     collected: list[str] = field(default_factory=list)
     ordered_stages: set[str] = field(default_factory=set)
+    is_read_afterwards: bool = False
 
     def may_overtake(self, later: int, earlier: int) -> bool:
         """Whether a group can start before an earlier one has ended, without its author having asked for that."""
@@ -124,6 +136,7 @@ class Uses:
     def watched(self) -> dict[str, tuple[str, ...]]:
         """Return what a node must watch during each step or fan-out. Comparing large arguments takes time."""
         needed = {use.group for use in self.statements if self.assigns or use.shares_values} | self.seen_later()
+        needed |= {use.group for use in self.statements if self.is_read_afterwards and use.may_hide_change}
         sharing = self._racing() | {use.group for use in self.statements if use.has_writing_items}
         of_files = {group: self.file_watch(group) for group in sharing}
         return {
@@ -148,6 +161,18 @@ class Uses:
             for step, (group, *others) in readers.items()
             if not others and assigned[group] == {self.variables[step]}
         }
+
+    def unread_assignments(self) -> list[Use]:
+        """Return the assignments that print nothing and are steps of their own, if no later line uses them."""
+        sizes = Counter(use.group for use in self.statements)
+        found = []
+        later: set[str] = set()
+        for use in reversed(self.statements):
+            is_alone = sizes[use.group] == 1 and Act.PRINTS not in use.acts
+            if use.is_assignment and is_alone and later.isdisjoint(use.outputs):
+                found.append(use)
+            later |= use.mentions
+        return found
 
     def file_watch(self, group: int) -> tuple[str, ...]:
         """Return what a node must watch to find the files of a group."""
@@ -254,6 +279,10 @@ def uses_of(
             is_serial=_is_serial(statement),
             is_brief=_only_seeds(statement) or is_brief([statement.node], namespace),
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
+            can_repeat=all(POLICY[effect].can_repeat for effect in _effects_of(statement)),
+            needs_step=_needs_step(statement, flow),
+            may_hide_change=_may_hide_change(statement, namespace),
+            is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
             accumulates=accumulates(statement),
             only_inserts=only_inserts(statement),
             existing_files=sizes_of(existing_files(statement)),
@@ -295,6 +324,29 @@ def accumulates(statement: Statement) -> bool:
     effects = statement.effects
     writes_database = any(each.writes and each.place is Place.DATABASE for each in effects.accesses)
     return effects.may_append or writes_database or Act.REMOVES_FILE in effects.acts
+
+
+def _effects_of(statement: Statement) -> Iterator[Effect]:
+    """Yield what the code of a statement shows that it may change outside of Python."""
+    effects = statement.effects
+    of_acts = {Act.WRITES_FILE: Effect.REPLACED, Act.MAKES_FOLDER: Effect.MADE, Act.REMOVES_FILE: Effect.REMOVED}
+    of_places = {Place.DATABASE: Effect.DATABASE, Place.SERVICE: Effect.SERVICE, Place.PROGRAMS: Effect.PROGRAM}
+    yield from (effect for act, effect in of_acts.items() if act in effects.acts)
+    yield from (of_places[each.place] for each in effects.accesses if each.writes and each.place in of_places)
+    if effects.may_append:
+        yield Effect.APPENDED
+
+
+def _may_hide_change(statement: Statement, namespace: Mapping[str, object]) -> bool:
+    """Comparing the inputs of each item would slow down brief fan-outs, so for these the code must give a hint."""
+    if statement.effects.hidden:
+        return True
+    return not statement.written.is_fan_out and not is_brief([statement.node], namespace)
+
+
+def _needs_step(statement: Statement, flow: Flow) -> bool:
+    has_options = bool(statement.written.options or statement.written.inner_options)
+    return has_options or flow.calls_registered(statement) or flow.calls_async(statement)
 
 
 def _writes_files(statement: Statement) -> bool:

@@ -35,6 +35,8 @@ from mpreg_lab.errors import (
     StepSkippedError,
     StepTimeoutError,
     UnknownFunctionError,
+    UnknownStepError,
+    UnserialisableResultError,
     UnserialisableRunError,
     WorkflowError,
     WrongThreadError,
@@ -70,7 +72,7 @@ from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepRecord,
 from mpreg_lab.workflow.review import Watch
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
-from mpreg_lab.workflow.steps.blocks import Missing
+from mpreg_lab.workflow.steps.blocks import Missing, stayed_in
 from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
@@ -141,6 +143,10 @@ class Run(SavedRun):
 
     _left_out = ""
     """The lines below the steps of its cell that the notebook runs, such as "lines 5, 6". A rerun lacks them."""
+    _is_finished_by_cell = False
+    """Whether its cell has made up for all steps that have failed. It then counts as done."""
+    _returned_by_cell: tuple[str, ...] = ()
+    """The results that an earlier run of its cell was to return. They are among the constants."""
     _watch: Watch | None = None
     _review: RunReview | None = None
     _continues: tuple[RunRecord, ...] = ()
@@ -227,9 +233,12 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
-        return by_name(
-            {name: self._arrived.hand_out(name, self._item(name)) for name in self._returned if self._is_there(name)}
-        )
+        found = {name: self.constants[name] for name in self._returned_by_cell if name in self.constants}
+        for name in filter(self._is_there, self._returned):
+            value = self._arrived.hand_out(name, self._item(name))
+            if type(value) is not Missing and stayed_in(value) is None:
+                found.setdefault(name, value)
+        return by_name(found)
 
     def _is_there(self, name: StepName) -> bool:
         """Whether a step has a result, or all steps of a fan-out have."""
@@ -342,6 +351,22 @@ class Run(SavedRun):
             StepSkippedError: If the step was skipped.
             Exception: The exception of the step, if it failed.
         """
+        return self._without_placeholder(name, self._stored(name))
+
+    def _without_placeholder(self, name: object, value: Any) -> Any:
+        """Return a result. Raise the reason if the step of a cell has no value for its variable."""
+        if (stayed := stayed_in(value)) is not None:
+            raise UnserialisableResultError(
+                f"{name!r} has stayed on its node, because a {stayed.kind} cannot be sent. Assign what you need of it "
+                "in the same cell, or run its line in a plain cell",
+                step=str(name),
+            )
+        if type(value) is Missing and not value.kind:
+            raise UnknownStepError(f"{name!r} has no value: its cell has not assigned it, or has deleted it")
+        return value.restored() if type(value) is Missing else value
+
+    def _stored(self, name: str | tuple[Any, ...]) -> Any:
+        """Like `run[name]`, but with the placeholders of a cell's steps."""
         if isinstance(name, str) and name in self.constants:
             return self.constants[name]
         if not isinstance(name, tuple):
@@ -407,6 +432,8 @@ class Run(SavedRun):
     @property
     def errors(self) -> dict[str, Exception]:
         """The exceptions of all failed steps, by the name of the step."""
+        if self._is_finished_by_cell:
+            return by_name({})
         return by_name({str(step): error for step, error in self._errors.items()})
 
     @property
@@ -415,6 +442,8 @@ class Run(SavedRun):
 
         If several steps failed, it is a RunFailedError, which is an ExceptionGroup of their exceptions.
         """
+        if self._is_finished_by_cell:
+            return None
         if isinstance(self._refused, RunCancelledError):
             return self._refused
         errors = without_later_turns(self.record, self._untolerated())
@@ -465,6 +494,11 @@ class Run(SavedRun):
         if step.max_failures is None or key in self.record.table.fallback:
             return ""
         return f"more steps have failed than max_failures={step.max_failures} allows, so the rest was not started"
+
+    @property
+    def status(self) -> RunStatus:
+        """The status of the run, now or when it was saved."""
+        return RunStatus.DONE if self._is_finished_by_cell else self.record.status
 
     @property
     def done(self) -> bool:

@@ -791,7 +791,7 @@ def watch(
             live.display_for_magic()
         if not detach:
             uses = Uses() if outcome is None else outcome.uses
-            output = StepOutput(run, outcome, notebook.names, loops)
+            output = StepOutput(run, outcome, notebook.names, loops, cell_names(notebook.names).resumption_of(run))
             with output.following(cell_names(notebook.names).update):
                 with naming_slow_loops(run, uses), loops.trying_first_items(run):
                     _join(run, live)

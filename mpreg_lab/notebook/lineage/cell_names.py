@@ -25,8 +25,8 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
-from mpreg_lab.notebook.output.cell_findings import needed_rest_after, rest_after
 from mpreg_lab.notebook.output.cell_stages import kept_result
+from mpreg_lab.notebook.output.resumption import Resumption
 from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
 from mpreg_lab.stages.review import final_steps, observed_in
@@ -57,11 +57,9 @@ class BuiltCell:
         doubts: The warnings that were shown while its magic ran. They become notices of its runs.
         outdated: The warnings about its outdated inputs, which become notices too.
         withheld: Its constants below a failed line, which a rerun can still assign.
-        resumes: Whether its magic is waiting, and can run the lines whose values cannot leave their nodes.
-        rest: These lines and those that are left, if its run has failed in that way.
+        resumption: What its first run leaves to its magic. None: that is not waiting.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
         own_variables: What it assigns instead of the notebook's, if it is a part of a cell without `--assign`.
-        needed: If the notebook runs lines below its steps, the variables that must come back from the nodes.
     """
 
     outcome: Outcome
@@ -72,10 +70,8 @@ class BuiltCell:
     doubts: list[str]
     outdated: list[str]
     withheld: set[str] = field(default_factory=set)
-    resumes: bool = False
-    rest: Rest | None = None
+    resumption: Resumption | None = None
     own_variables: dict[str, Any] | None = None
-    needed: Collection[str] | None = None
 
     def clearings(self) -> int | None:
         """Return how often its history was cleared. None: it has none, or no longer."""
@@ -163,7 +159,7 @@ class CellNames:
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
         if first in self._cells:
-            self._cells[first].rest = None
+            self._cells[first].resumption = None
             if text := first._rerun_warning():
                 terminal.warn(text)
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
@@ -181,7 +177,12 @@ class CellNames:
 
     def is_resumed(self, run: Run) -> bool:
         """Return whether the magic of a run that has failed goes on with the lines that are left."""
-        return run in self._cells and self._cells[run].rest is not None
+        resumption = self.resumption_of(run)
+        return resumption is not None and resumption.decide(run) is not None
+
+    def resumption_of(self, run: Run) -> Resumption | None:
+        """Return what a run leaves to its cell. None if no cell is waiting for it."""
+        return self._cells[run].resumption if run in self._cells else None
 
     def update(self) -> None:
         """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
@@ -202,11 +203,11 @@ class CellNames:
 
     def _take(self, source: _Source) -> None:
         outcome = source.cell.outcome
-        if self._prepare_rest(source):
-            return
+        if source.run is not None and self.is_resumed(source.run):
+            return  # Its magic calls `assign_finished`.
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
-                outcome.finish(source.run.__getitem__)
+                outcome.finish(source.run._stored)
             except MpregError as error:
                 terminal.warn(f"The random generators of the notebook do not continue from this cell: {error}")
         observed = None
@@ -215,14 +216,8 @@ class CellNames:
                 terminal.highlight(notice.text)
             if source.cell.assigns or outcome.generators is not None:
                 observed = observed_in(source.run, outcome, source.cell.own_variables or self._variables)
-        if observed is not None and outcome.generators is not None:
-            for findings in observed.findings.get(outcome.generators.step, ()):
-                note_seeds([name for name, kind in findings.others if kind == "seed"])
         if observed is not None and source.run is not None:
-            for name, seed in left_seeds(observed, min(_failed_lines(source.run), default=None)).items():
-                if seed.state is not None:
-                    restore_state(name, seed.state)
-                    note_seeds([name])
+            _follow_seeds(observed, outcome, min(_failed_lines(source.run), default=None))
         for name in outcome.names:
             self._unassigned.pop(name, None)
         if source.cell.own_variables is not None:
@@ -244,32 +239,35 @@ class CellNames:
             say = terminal.say if has_only_items else terminal.warn
             say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
 
-    def _prepare_rest(self, source: _Source) -> bool:
-        """Assign only the lines that need not run again, if a line in the notebook would lack a value otherwise."""
-        cell, run = source.cell, source.run
-        if run is None or cell.needed is None or not cell.resumes:
-            return False
-        cell.resumes = False
+    def assign_finished(self, run: Run, rest: Rest, variables: dict[str, Any]) -> None:
+        """Assign the variables of the lines that have succeeded, so that the rest of their cell can follow."""
+        cell = self._cells[run]
         outcome = cell.outcome
-        rest = cell.rest = needed_rest_after(run, outcome.uses, cell.needed)
-        if rest is None:
-            return False
         for notice in run._take_notices():
             terminal.highlight(notice.text)
-        names = self if cell.own_variables is None else CellNames(cell.own_variables)
-        observed = observed_in(run, outcome, names._variables)
 
         def result_of(step: str) -> Any:
             if outcome.uses.group_of(step) in rest.groups:
                 raise KeyError(step)
-            return run[step]
+            return run._stored(step)
 
-        values = outcome.variables(result_of, _linker(run, outcome, observed))[0]
-        attach_functions(values, outcome.uses, names._variables)
-        names._assign_versions(rest.versions, values, run)
+        if outcome.generators is not None and outcome.uses.group_of(outcome.generators.step) not in rest.groups:
+            outcome.finish(result_of)
+        observed = observed_in(run, outcome, variables) if cell.assigns else None
+        if observed is not None:
+            _follow_seeds(observed, outcome, min(rest.lines))
+        final = outcome.variables(result_of, _linker(run, outcome, observed))[0]
+        attach_functions(final, outcome.uses, variables)
+        for name, step in rest.versions.items():
+            if not name.isidentifier():
+                continue
+            value = final[name] if name in final else run._stored(step)
+            if type(value) is not Missing:
+                variables[name] = value
+            elif not value.kind:  # The line has deleted it.
+                variables.pop(name, None)
         for name in outcome.names:
             self._unassigned.pop(name, None)
-        return True
 
     def _execution_of(self, source: _Source) -> Execution:
         return (source.run is not None and self.lineage.execution_of(source.run)) or source.cell.execution
@@ -291,24 +289,19 @@ class CellNames:
 
         def result_of(step: str) -> Any:
             try:
-                return run[step]
+                return run._stored(step)
             except Exception as error:
                 causes.append(f"{type(error).__name__}: {error}")
                 raise
 
         values, deleted, messages = outcome.variables(result_of, _linker(run, outcome, observed))
         messages += attach_functions(values, outcome.uses, self._variables)
-        resumes, source.cell.resumes = source.cell.resumes, False
-        if resumes and (rest := rest_after(run, outcome.uses)) is not None:
-            source.cell.rest = rest
-            self._assign_versions(rest.versions, values, run)
-            return
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
         failed = _failed_lines(run)
         if early := self._withhold(source.cell, min(failed, default=None)):
             names = listed(map(repr, early), 8)
             messages.append(f"line {min(failed)} has failed, but lines below it have already assigned {names}")
-        at_exit = {} if (end := exit_of(run)) is None else variables_at(end, outcome, run.__getitem__, self._variables)
+        at_exit = {} if (end := exit_of(run)) is None else variables_at(end, outcome, run._stored, self._variables)
         values |= at_exit
         missing = []
         for name in outcome.names:
@@ -339,17 +332,6 @@ class CellNames:
         outcome.started = {}
         for message in messages:
             (terminal.warn if run.status is RunStatus.DONE else terminal.say)(message)
-
-    def _assign_versions(self, versions: Mapping[str, str], final: Mapping[str, Any], run: Run) -> None:
-        """Assign the variables of the lines that have succeeded, so that the other lines can follow."""
-        for name, step in versions.items():
-            if not name.isidentifier():
-                continue
-            value = final[name] if name in final else run[step]
-            if type(value) is not Missing:
-                self._variables[name] = value
-            elif not value.kind:  # The line has deleted it.
-                self._variables.pop(name, None)
 
     def _restore(self, outcome: Outcome, names: Collection[str], addresses: Mapping[str, int]) -> None:
         """Give back their old values to variables that have only got a first version, such as `parts = []`."""
@@ -450,7 +432,7 @@ class CellNames:
         if stand_in is not None:
             return {name: stand_in}
         alone = Outcome(names=outcome.names, results={name: outcome.results[name]})
-        return alone.variables(run.__getitem__)[0]
+        return alone.variables(run._stored)[0]
 
     def explain(self, error: BaseException | None) -> None:
         """Say how to get a step, if an error is the NameError for it."""
@@ -481,6 +463,17 @@ def _linker(run: Run, outcome: Outcome, observed: Observed | None) -> Linker:
         return Links(observed, values, final_steps(outcome), cache(partial(kept_result, run))).repair(deleted)
 
     return link
+
+
+def _follow_seeds(observed: Observed, outcome: Outcome, failed_line: int | None) -> None:
+    """Let the notebook follow the seeds that steps have set."""
+    if outcome.generators is not None:
+        for findings in observed.findings.get(outcome.generators.step, ()):
+            note_seeds([name for name, kind in findings.others if kind == "seed"])
+    for name, seed in left_seeds(observed, failed_line).items():
+        if seed.state is not None:
+            restore_state(name, seed.state)
+            note_seeds([name])
 
 
 def _failed_lines(run: Run) -> list[int]:

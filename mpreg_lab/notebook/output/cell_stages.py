@@ -74,9 +74,9 @@ def kept_result(run: Run, name: str) -> object:
     group = record.group(name)
     line = None if record.cell is None else record.cell.of(name)
     if group is None or line is None or not (line.is_temporary or line.is_reduced):
-        return run[name]
+        return run._stored(name)
     wanted = {group.steps[-1], *(items_with_linked_excerpts(record, name) if line.is_reduced else ())}
-    return [run[step] if step in wanted else None for step in group.steps]
+    return [run._stored(step) if step in wanted else None for step in group.steps]
 
 
 def cached_steps(cluster: AnyCluster, workflow: Workflow) -> set[StepName]:

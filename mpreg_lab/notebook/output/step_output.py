@@ -7,6 +7,7 @@ import shlex
 import threading
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
+from functools import partial
 from itertools import groupby
 
 from mpreg_lab import terminal
@@ -37,6 +38,7 @@ from mpreg_lab.workflow.steps.output_codec import (
 
 from . import outlets
 from .cell_stages import LoopFailures
+from .resumption import Resumption, may_resume
 
 MOST_CHARACTERS = 100_000
 """How much text a cell shows. The notebook is saved with it."""
@@ -66,11 +68,18 @@ class StepOutput:
         outcome: Where the value of the last line is. None: the run is not that of a cell.
         variables: Those of the notebook, by which advice names the run.
         loops: Receives the errors of loops that have not run. None: nothing raises these.
+        resumption: Tells which lines run again after the run. None: none do.
     """
 
     def __init__(
-        self, run: Run, outcome: Outcome | None, variables: Mapping[str, object], loops: LoopFailures | None = None
+        self,
+        run: Run,
+        outcome: Outcome | None,
+        variables: Mapping[str, object],
+        loops: LoopFailures | None = None,
+        resumption: Resumption | None = None,
     ) -> None:
+        self._resumption = resumption
         self._loops = loops or LoopFailures()
         self._run = run
         self._outcome = outcome
@@ -129,12 +138,31 @@ class StepOutput:
     def write_rest(self, output: Mapping[int, str], assign: Callable[[], object] = lambda: None) -> None:
         """Write what has not been written of this output of the steps, and the last value."""
         end = None if self._outcome is None else exit_of(self._run)
+        resumption = self._resumption
+        rest = None if resumption is None else resumption.decide(self._run)
         for key in sorted(keys_with_output(self._run.record, output), key=self._place):
-            if end is None or self._place(key)[0] <= end.line:
-                self._write(key, output)
+            line = self._place(key)[0]
+            if resumption is not None and rest is not None and line >= min(rest.lines):
+                if line not in rest.lines:  # The others print again.
+                    resumption.held.add(line, partial(self._write_held, key, output))
+            elif end is None or line <= end.line:
+                self._write_in_turn(key, output)
         self._say_what_is_missing()
-        self._show_last_value(assign)
+        if rest is None:
+            if resumption is not None:
+                resumption.held.write_above()
+            self._show_last_value(assign)
         self._show(encode(*self._open))
+
+    def _write_in_turn(self, key: int, output: Mapping[int, str]) -> None:
+        if self._resumption is not None:
+            self._resumption.held.write_above(self._place(key)[0])
+        self._write(key, output)
+
+    def _write_held(self, key: int, output: Mapping[int, str]) -> None:
+        self._write(key, output)
+        figures, self._open = self._open, []
+        self._show(encode(*figures))
 
     def _show_last_value(self, assign: Callable[[], object]) -> None:
         outcome = self._outcome
@@ -185,10 +213,15 @@ class StepOutput:
                 return
             if table.status[key] is StepStatus.FAILED and self._loops.may_repeat(table.names[key]):
                 return
-            self._write(key, printed)
+            if table.status[key] is StepStatus.FAILED and self._may_resume(table.names[key]):
+                return
+            self._write_in_turn(key, printed)
             if table.status[key] is StepStatus.FAILED and has_exited(run.record.steps[table.names[key]]):
                 return  # Plain Python prints nothing below an exit.
             self._places.pop()
+
+    def _may_resume(self, name: StepName) -> bool:
+        return self._resumption is not None and may_resume(self._run.record.steps[name])
 
     def _write(self, key: int, output: Mapping[int, str]) -> None:
         if self._run.record.table.names[key] in self._shown_before:

@@ -6,12 +6,13 @@ import re
 from collections.abc import Iterable, Mapping
 from functools import partial
 from types import CodeType, ModuleType
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
+from mpreg_lab.cells.workflows.early_values import EarlyValues
 from mpreg_lab.cells.workflows.notation import Nested, Script
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
@@ -59,6 +60,9 @@ class BuiltWorkflow(NamedTuple):
     items: list[tuple[Run, str]]
     """The results that the cell uses as in `run["rows"]`."""
     evaluation_s: float
+    early: EarlyValues
+    scope: dict[str, Any]
+    """See `Script.scope`."""
     rests: Rests = Rests()
     skipped_stages: SkippedStages | None = None
 
@@ -76,7 +80,9 @@ def build(read: ReadCell) -> BuiltWorkflow:
         cell.parts.add_values(script.outcome.values)
     split, workflow = _with_stages(read, script)
     cluster = _choose_cluster(read, workflow, script.outcome)
-    built = BuiltWorkflow(read, workflow, cluster, script.outcome, evaluator.items, evaluation_s)
+    built = BuiltWorkflow(
+        read, workflow, cluster, script.outcome, evaluator.items, evaluation_s, evaluator.early, script.scope
+    )
     if cluster is None:
         return built
 
@@ -95,6 +101,7 @@ class _Evaluator:
         self._draws = ArgumentDraws()
         self._evaluated: list[tuple[CodeType, dict[str, object]]] = []
         self.items: list[tuple[Run, str]] = []
+        self.early = EarlyValues()
 
     def script(self) -> Script:
         """Return the steps of the cell, with the values of their arguments."""
@@ -116,6 +123,7 @@ class _Evaluator:
                 is_dry=options.is_dry,
                 prepare=partial(read.splitter.prepare, keep=options.keep, waits=waits, is_dry=options.is_dry),
                 around=cell.parts.running,
+                early=self.early if waits else None,
             )
         except NotationError as error:
             if assigns and (skipped := read.draft.results_before(error.line)):
@@ -163,6 +171,7 @@ class _Evaluator:
 def _with_stages(read: ReadCell, script: Script) -> tuple[SplitCell, Workflow]:
     """Give the loops of a script their stages, and describe the cell for views and the cache."""
     cell, options, outcome = read.cell, read.cell.options, script.outcome
+    outcome.uses.is_read_afterwards = True
     lines = watched_lines(read.draft, script, cell.variables)
     for step, parameters in outcome.joined_items.items():
         lines[step] = replace(lines[step], items=parameters)

@@ -7,10 +7,12 @@ from __future__ import annotations
 
 import ast
 import dataclasses
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
 
 from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.dividing import Division, has_work, may_divide
+from mpreg_lab.cells.workflows.early_values import EarlyValues
 from mpreg_lab.cells.workflows.flow import Flow, Statement
 from mpreg_lab.cells.workflows.process_state import has_own_setup
 from mpreg_lab.cells.workflows.rewriting import statements_of
@@ -21,6 +23,7 @@ from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.display.run_display import displays_of, show_end
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
 from mpreg_lab.notebook.output import outlets
+from mpreg_lab.stages.leaving import Judge, Judgement
 from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Workflow
@@ -75,13 +78,20 @@ def _divided(read: ReadCell, with_options: set[int]) -> DividedCell | None:
     except NotationError:  # The notebook cannot run the lines below.
         return None
     assert whole.flow is not None
+    judge = Judge(namespace, is_seeded=bool(flow.rules.seeded), is_cached=flow.rules.may_be_cached)
+    judgements = {each: judge.read(each.node) for each in whole.flow.here}
     division = Division(
-        flow, whole.flow.here, namespace, with_options, has_own_setup=has_own_setup(texts_of(namespace))
+        flow,
+        whole.flow.here,
+        with_options,
+        with_work=[each.node.lineno for each, judgement in judgements.items() if judgement.is_work],
+        staying=[each.node.lineno for each, judgement in judgements.items() if judgement.must_stay],
+        has_own_setup=has_own_setup(texts_of(namespace)),
     )
     stretch = division.stretch()
     if not stretch or stretch[0].node.lineno > flow.here[flow.rules.here - 1].node.lineno:
         return None
-    return DividedCell(whole, whole.flow, division)
+    return DividedCell(whole, whole.flow, division, judgements)
 
 
 class DividedCell:
@@ -94,7 +104,10 @@ class DividedCell:
         outcome: The variables and the last value of the whole cell, after `run`.
     """
 
-    def __init__(self, read: ReadCell, flow: Flow, division: Division) -> None:
+    def __init__(
+        self, read: ReadCell, flow: Flow, division: Division, judgements: Mapping[Statement, Judgement]
+    ) -> None:
+        self._judgements = judgements
         self._read = read
         self._cell = read.cell
         self._flow = flow
@@ -112,7 +125,7 @@ class DividedCell:
         try:
             stretch, steps = self._run_until_steps()
             self._say_where(stretch)
-            noted = record_cell(BuiltWorkflow(self._read, Workflow(()), None, self.outcome, [], 0.0))
+            noted = record_cell(BuiltWorkflow(self._read, Workflow(()), None, self.outcome, [], 0.0, EarlyValues(), {}))
             shown = None if steps is None else self._run_stretch(stretch, steps, noted, run_steps)
             has_last_line = self._done < len(self._statements)
             last = self._run_rest()
@@ -139,6 +152,9 @@ class DividedCell:
         """Run statements in the notebook, up to the first ones that can be steps. Return these, also as a cell."""
         while stretch := self._division.stretch(self._statements[self._done].node.lineno):
             self._run_here(stretch[0].position)
+            if costly := [each for each in stretch if not self._is_worth_steps(each, stretch)]:
+                self._division.reject(costly)
+                continue
             try:
                 steps = read_quietly(self._part(stretch[-1].position + 1))
             except NotationError:  # The notebook reports it, after the lines above it have run.
@@ -149,6 +165,14 @@ class DividedCell:
             elif self._division.accepts(stretch, flow, self._variables):
                 return stretch, steps
         return [], None
+
+    def _is_worth_steps(self, statement: Statement, stretch: Sequence[Statement]) -> bool:
+        if self._division.is_forced(statement.node.lineno) or not has_work(statement.node):
+            return True
+        # The notebook may still have their values of an earlier execution.
+        assigned = {name for each in stretch if each.position < statement.position for name in each.effects.assigns}
+        values = {name: value for name, value in self._variables.items() if name not in assigned}
+        return self._judgements[statement].is_worth_steps(values)
 
     def _loses_order_of_set(self, steps: ReadCell) -> bool:
         cell = steps.draft.translation()[1]
@@ -201,7 +225,8 @@ class DividedCell:
         steps.cell.needed = self._division.used_below(stretch) | _assigned_by_name(stretch)
         self._cell.parts.expect(each.node for each in below)
         say_doubts(steps)
-        shown = run(steps)
+        with self._passing_on_changes(steps):
+            shown = run(steps)
         self._done = stretch[-1].position + 1
         if lost := sorted(self._cell.parts.unassigned & self._division.used_below(stretch)):
             # The variable may still have its value of an earlier execution.
@@ -210,6 +235,23 @@ class DividedCell:
                 "back from its node. Run the cell without the magic"
             )
         return shown
+
+    @contextmanager
+    def _passing_on_changes(self, steps: ReadCell) -> Iterator[None]:
+        """Give the notebook the objects that steps have changed, as if it had run `table["x"] = rate(table)` itself."""
+        flow = steps.draft.translation()[1].read_flow
+        assert flow is not None
+        changed = {name for each in flow.steps for name in each.changed}
+        changed -= {name for each in (*flow.here, *flow.steps) for name in each.effects.assigns}
+        notebook, own = self._cell.variables, self._variables
+        originals = {name: own[name] for name in changed & own.keys() if own is not notebook}
+        try:
+            yield
+        finally:
+            copies = {id(original): own.get(name, original) for name, original in originals.items()}
+            for name in [name for name, value in notebook.items() if id(value) in copies] if copies else ():
+                notebook[name] = copies[id(notebook[name])]
+            self.outcome.names |= {name: flow.latest[name].maker.node.lineno for name in originals}
 
     def _run_rest(self) -> object:
         parts = self._cell.parts

@@ -18,7 +18,6 @@ from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.clusters import AnyCluster
 from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
-from mpreg_lab.notebook.output import outlets
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
 from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
 from mpreg_lab.workflow.record import RunRecord, RunStatus
@@ -26,8 +25,9 @@ from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .building import BuiltWorkflow, build, say_what_ran_here, uses_cache
 from .divided_cell import read_or_divide
-from .options import WorkflowOptions, can_use_threads
+from .options import can_use_threads
 from .reading import ReadCell, WorkflowCell, say_doubts
+from .resumed_cell import ResumedCell
 from .submitting import Submission, outdated_inputs, record_cell, submit
 
 
@@ -83,42 +83,20 @@ def assign(submission: Submission, value: object) -> object:
     """Complete the variables of the cell, and return its value.
 
     `CellNames.update` takes the results as soon as a run ends, because failed runs, detached runs and reruns assign
-    too. What is left are the lines from the first whose value could not leave its node.
+    too. What is left are the lines with values that cannot be sent, and those that need them.
     """
-    cell, noted = submission.built.read.cell, submission.noted
-    options, parts = cell.options, cell.parts
-    if (rest := noted.rest) is None:
-        parts.unassigned |= noted.outcome.left_on_nodes | noted.reported
+    noted = submission.noted
+    resumption, noted.resumption = noted.resumption, None
+    if resumption is None or resumption.rest is None:
+        submission.built.read.cell.parts.unassigned |= noted.outcome.left_on_nodes | noted.reported
         return value
-
-    def run_part(options: WorkflowOptions, text: str, stays: str = "") -> object:
-        part = cell.part(options, text[1:], stays)
-        part.continues = noted
-        return run_cell(part)
-
-    parts.repeat(rest.in_notebook)
-    parts.repeat(rest.on_nodes)
-    parts.add_values({name: cell.variables[name] for name in rest.versions if name in cell.variables})
-    first_run = parts.run
-    reason = f"line {rest.line} must run once more, because its value cannot be sent from the node"
-    last = run_part(WorkflowOptions(options.notebook, cluster=options.cluster, assign=True), rest.in_notebook, reason)
-    if rest.on_nodes.strip():
-        last = run_part(options, rest.on_nodes + ("" if rest.has_last else "\npass"))
-    if not rest.has_last:
-        last = noted.outcome.value(submission.run.__getitem__)
-    elif parts.run is not first_run:
-        last = None  # That run has shown it.
-    parts.show()
-    if value is None:  # The cell shows no runs.
-        return last
-    if last is not None:
-        outlets.show(last)
-    return parts.run
+    return ResumedCell(submission, resumption.rest, run_cell).run(shows_runs=value is not None)
 
 
 def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
     options = submission.built.read.cell.options
-    if options.notebook.silent or submission.noted.rest is not None:
+    resumption = submission.noted.resumption
+    if options.notebook.silent or (resumption is not None and resumption.rest is not None):
         return
     has_lost = submission.clock.advise(submission.run)
     if not has_lost and not options.threads:  # The remedies are clusters, which --threads would not use.

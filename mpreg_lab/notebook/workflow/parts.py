@@ -15,6 +15,7 @@ from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.output import failure
 from mpreg_lab.notebook.display.run_display import redraw
+from mpreg_lab.notebook.output.resumption import HeldOutput
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.summaries.statements import NOTEBOOK, Statement
 from mpreg_lab.workflow.cell_lines import CellLines
@@ -28,6 +29,7 @@ class CellParts:
     Attributes:
         run: The latest run of the cell.
         unassigned: The variables whose values have not come back from their nodes.
+        held: The output of earlier runs that waits for the lines above it.
     """
 
     def __init__(self, text: str, variables: Mapping[str, Any]) -> None:
@@ -44,6 +46,7 @@ class CellParts:
         self._repeated = frozenset[int]()
         self.run: Run | None = None
         self.unassigned: set[str] = set()
+        self.held = HeldOutput()
 
     def expect(self, nodes: Iterable[ast.stmt]) -> None:
         """Note that some statements will run in the notebook."""
@@ -53,6 +56,7 @@ class CellParts:
     @contextmanager
     def running(self, node: ast.stmt) -> Iterator[None]:
         """Time a statement that runs in the notebook in this context."""
+        self.held.write_above(node.lineno)
         if not has_work(node):
             yield
             return
@@ -91,9 +95,16 @@ class CellParts:
             self._values = {name: value for name, value in self._values.items() if name not in outcome.results}
             self._give_to(run)
 
-    def repeat(self, text: str) -> None:
-        """Note that the statements in the lines of a text that are not empty run in a later part."""
-        self._repeated |= {number for number, line in enumerate(text.split("\n"), 1) if line.strip()}
+    def repeat(self, lines: Iterable[int]) -> None:
+        """Note that the statements in some lines run in a later part."""
+        self._repeated = self._repeated.union(lines)
+
+    def finish(self, first: Run) -> None:
+        """Note that the cell has made up for the steps that have failed in one of its runs."""
+        first._is_finished_by_cell = True
+        if self.run is not None:
+            self.run._returned_by_cell = tuple(dict.fromkeys((*first._returned, *self.run._returned_by_cell)))
+        self.show()
 
     def show(self) -> None:
         """Update the latest run and its view, after its end."""

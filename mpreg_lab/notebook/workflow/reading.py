@@ -12,6 +12,7 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime, terminal
+from mpreg_lab.cells.workflows.early_values import Replacements
 from mpreg_lab.cells.workflows.flow import Flow
 from mpreg_lab.cells.workflows.notation import Draft, parse
 from mpreg_lab.cells.workflows.process_state import writes_variable
@@ -52,7 +53,8 @@ class WorkflowCell:
         stays: Why its statements must all run in the notebook. Empty: they need not.
 
     Attributes:
-        ignores_options: See `parse`.
+        ignores_options, replacements, whole_lines: See `parse`.
+        needed: See `Resumption`.
         continues: The cell of which it is a part. None: it is a whole cell.
     """
 
@@ -63,14 +65,16 @@ class WorkflowCell:
         self.text = "\n" + text
         self.stays = stays
         self.ignores_options = False
+        self.replacements = Replacements()
+        self.whole_lines = frozenset[int]()
+        self.needed: Collection[str] = ()
         self.continues: BuiltCell | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
         """The line of each step that is known so far."""
         self.doubts: list[str] = []
         self.outdated: list[str] = []
-        self.needed: Collection[str] | None = None
-        """For these three, see `BuiltCell`."""
+        """For these two, see `BuiltCell`."""
         self.left_out = ""
         """See `Run._left_out`."""
         self.parts = CellParts(self.text, self.variables)
@@ -86,6 +90,8 @@ class WorkflowCell:
         part.variables = self.variables
         part.doubts = self.doubts
         part.needed = self.needed
+        part.replacements = self.replacements
+        part.whole_lines = self.whole_lines
         part.left_out = self.left_out
         part.parts = self.parts
         return part
@@ -202,6 +208,8 @@ def _translate(
         may_be_cached=_may_be_cached(cell.options, cell.text),
         is_placed=is_placed if placements.places and not cell.options.threads else None,
         needs_notebook=needs_notebook,
+        replacements=cell.replacements,
+        whole_lines=cell.whole_lines,
     )
     return draft, Splitter(draft, namespace, nodes_of(cluster, namespace))
 

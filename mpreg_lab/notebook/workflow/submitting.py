@@ -16,6 +16,7 @@ from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
+from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of
 from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, displays_of, shown_if_slow
 from mpreg_lab.notebook.earlier_runs import item_of, variable_of
@@ -24,6 +25,7 @@ from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
 from mpreg_lab.notebook.lineage.changed_inputs import check_cells
 from mpreg_lab.notebook.lineage.executions import Execution, upstream
 from mpreg_lab.notebook.output.cell_stages import without_stages
+from mpreg_lab.notebook.output.resumption import Resumption, with_stand_ins
 from mpreg_lab.stages.review import find_notices
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
@@ -55,7 +57,8 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         preview = WorkflowPreview(built.workflow)
         outdated = outdated_inputs(built, cluster)
         noted = record_cell(built)
-        noted.resumes = options.assign and not options.detach
+        if not options.detach:
+            noted.resumption = Resumption(built.outcome.uses, cell.needed, cell.parts.held)
         say_what_ran_here(built, caches=options.cache or client_of(cluster).caches)
 
     workflow = _watched(built, cluster, until_shown)
@@ -65,7 +68,7 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
     try:
         with cell.without_traceback(), shown_if_slow(notebook, preview, options.out) as shown:
             clock = CellClock(cell.began_at)
-            run = cluster.submit(workflow, timeout=options.timeout)
+            run = _start(workflow, cluster, built)
             clock.note_submitted(built.read.mentioned.read, cell.variables)
         run.record.start_s = max(0.0, (run.record.began_at or 0.0) - cell.began_at)
         mark_outdated(run, outdated)
@@ -79,6 +82,17 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
             run.cancel()
         raise
     return Submission(built, run, noted, shown or earlier_views, clock)
+
+
+def _start(workflow: Workflow, cluster: AnyCluster, built: BuiltWorkflow) -> Run:
+    """Start a run. A cell that waits for it finishes the lines itself whose arguments cannot be sent."""
+    options = built.read.cell.options
+    try:
+        return cluster.submit(workflow, timeout=options.timeout)
+    except UnserialisableArgumentError:
+        if options.detach or (changed := with_stand_ins(workflow, built.outcome.uses)) is None:
+            raise
+    return cluster.submit(changed, timeout=options.timeout)
 
 
 def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) -> Workflow:
@@ -138,7 +152,6 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     out_of_order = (read.mentioned.assigned & read.mentioned.read) - read.earlier.keys()
     noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
     noted.own_variables = cell.variables if cell.has_own_variables else None
-    noted.needed = cell.needed
     return noted
 
 

@@ -165,6 +165,8 @@ class _WithTracebacks:
             return self._reduce_array(obj)
         if issubclass(kind, BaseException) and reducer_of(kind) is reduce_exception:
             return reduce_contained_error(obj)
+        if kind is io.TextIOWrapper and (copy := _rest_of_text(obj)) is not None:
+            return io.StringIO, (), copy.__getstate__()
         reduced = super().reducer_override(obj)  # type: ignore[misc]  # the next base class is a pickler
         is_ordinary = reduced is NotImplemented and not callable(obj) and module_of(kind) != "typing"
         if is_ordinary and reducer_of(kind) is None and kind not in self.dispatch_table:
@@ -172,6 +174,23 @@ class _WithTracebacks:
         elif kind.__name__ == "ndarray" and (reducer := reducer_of(kind)) is not None:
             self._array, self._reduce_array = kind, reducer
         return reduced
+
+
+def _rest_of_text(file: io.TextIOWrapper) -> io.StringIO | None:
+    """Return a copy of a text file of which a part was read. cloudpickle takes its byte position for a character's."""
+    try:
+        position = file.tell()
+        if not position or not file.readable():
+            return None
+        rest = file.read()
+        file.seek(0)
+        copy = io.StringIO(file.read(), newline="\n")
+        file.seek(position)
+    except (OSError, ValueError):  # cloudpickle reports it.
+        return None
+    copy.seek(len(copy.getvalue()) - len(rest))
+    copy.name = file.name
+    return copy
 
 
 class ValuePickler(pickle.Pickler):

@@ -132,6 +132,13 @@ def _output(names: Mapping[str, Any], name: str) -> Any:
     return Missing(type(value).__name__) if is_local(value) else value
 
 
+def stayed_in(result: object) -> Missing | None:
+    """Return the placeholder for a value that has stayed on its node, if a result or its first item is one."""
+    # The items of a fan-out are alike, except that a search finds nothing for some.
+    items = islice((each for each in result if each is not None), 1) if type(result) is list else [result]
+    return next((each for each in items if type(each) is Missing and each.kind and each.opened is None), None)
+
+
 def variable(name: str, is_needed: bool, *versions: Any) -> Any:
     """Return the first version of a variable that has a value."""
     value = next((each for each in versions if type(each) is not Missing or each.kind), Missing())
@@ -179,6 +186,11 @@ def is_detached(value: object) -> bool:
 
 
 # --- what belongs to a process ---
+
+
+def is_open_file(value: Any) -> bool:
+    """Whether a value is an open file of the operating system."""
+    return type(value) in _FILES and attribute_of(value, "closed") is False
 
 
 def is_local(value: Any, depth: int = 3) -> bool:

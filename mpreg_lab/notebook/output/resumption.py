@@ -1,0 +1,171 @@
+"""Decides whether a cell goes on after a run that could not make all its values, and keeps its output in order."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Collection, Iterable
+
+from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
+from mpreg_lab.cells.workflows.uses import Uses
+from mpreg_lab.client.arguments import check_arguments
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.errors import UnserialisableArgumentError, UnserialisableResultError
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.cache_options import every_step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow
+from mpreg_lab.workflow.plan import function_name, map_steps
+from mpreg_lab.workflow.record import RunStatus, StepRecord
+from mpreg_lab.workflow.steps.blocks import REFUSAL, stayed_in
+from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.stand_ins import TooManyStepsError, failing_with
+
+_TOO_LONG = TooManyStepsError.__name__
+_NOT_STARTED = (UnserialisableArgumentError.__name__, _TOO_LONG)
+_UNSENT = (UnserialisableArgumentError.__name__, UnserialisableResultError.__name__)
+_PLACEHOLDER_BYTES = 500
+"""The pickle of a placeholder is smaller."""
+
+
+class HeldOutput:
+    """The output of the steps below a line that runs again. It appears when the lines above it have run."""
+
+    def __init__(self) -> None:
+        self._writers: list[tuple[int, Callable[[], object]]] = []
+
+    def add(self, line: int, write: Callable[[], object]) -> None:
+        """Keep the output of a line."""
+        self._writers.append((line, write))
+        self._writers.sort(key=lambda each: each[0])
+
+    def write_above(self, line: float = math.inf) -> None:
+        """Write the output of the lines above one."""
+        while self._writers and self._writers[0][0] < line:
+            self._writers.pop(0)[1]()
+
+
+class Resumption:
+    """What the run of a cell that waits leaves to that cell.
+
+    Args:
+        needed: If the notebook runs lines below the steps, the variables that must come back from the nodes.
+        held: Is the same for all parts of the cell.
+
+    Attributes:
+        rest: What remains to do, after `decide`. None: nothing, or the cell fails.
+    """
+
+    def __init__(self, uses: Uses, needed: Collection[str], held: HeldOutput) -> None:
+        self._uses = uses
+        self._needed = needed
+        self._is_decided = False
+        self.held = held
+        self.rest: Rest | None = None
+
+    def decide(self, run: Run) -> Rest | None:
+        """Return what remains after a run that has ended. Only the first call examines the run."""
+        if not self._is_decided and run.done:
+            self._is_decided = True
+            if (progress := self._progress_of(run)) is not None:
+                self.rest = rest_of(run.cell[0], self._uses, progress)
+        return self.rest
+
+    def _progress_of(self, run: Run) -> Progress | None:
+        """Return how far a run has come. None: it is complete, or has failed for another reason too."""
+        uses = self._uses
+        failures = [step for step in run.record.failed if step.fallback is None]
+        if run.status is not (RunStatus.FAILED if failures else RunStatus.DONE) or not all(map(may_resume, failures)):
+            return None
+        wanted = {*self._needed, *_left_for_later_cells(run, uses)}
+        if not failures and not wanted:
+            return None
+        too_long = _groups_of([step for step in failures if _kind_of(step) == _TOO_LONG], uses)
+        done, unsent = _done_groups(run, uses), _groups_of(failures, uses) - too_long
+        for use in reversed(uses.statements):
+            if use.group in done and any(_has_stayed(run, use.outputs[name]) for name in wanted & use.outputs.keys()):
+                unsent.add(use.group)
+            wanted -= use.outputs.keys()
+            if use.group in unsent or use.group not in done:
+                wanted |= use.mentions
+        started = [step for step in run.record.steps.values() if step.attempts and _kind_of(step) not in _NOT_STARTED]
+        return Progress(done, done | _groups_of(started, uses), unsent, too_long)
+
+
+def may_resume(step: StepRecord) -> bool:
+    """Whether a step has only failed because it is a step, so that its line may work in another way."""
+    if step.failure is None:
+        return False
+    return step.failure.type_name in (*_UNSENT, _TOO_LONG) or step.failure.message.endswith(REFUSAL)
+
+
+def with_stand_ins(workflow: Workflow, uses: Uses) -> Workflow | None:
+    """Return a workflow whose lines fail at once if their arguments cannot be sent. None: the notebook cannot help."""
+    members: dict[int | None, list[Step]] = {}
+    for step in every_step(workflow):
+        members.setdefault(uses.group_of(step.name), []).append(step)
+    errors: dict[int | None, UnserialisableArgumentError] = {}
+    for group, steps in members.items():
+        try:
+            check_arguments(steps)
+        except UnserialisableArgumentError as error:
+            errors[group] = error
+    groups = {group for group in errors if group is not None}
+    if not errors or None in errors or not can_leave_to_notebook(uses, groups):
+        return None
+
+    def changed(step: Step) -> Step:
+        group = uses.group_of(step.name)
+        if group not in errors:
+            return step
+        # One failure is enough. The other steps of the line need its result, and are skipped.
+        first = members[group][0].name
+        needs = () if step.name == first else (Ref(first),)
+        function = failing_with(errors[group], function_name(step))
+        return Step(step.name, SENT_FUNCTION, (function, *needs), cache=False, always_run=True)
+
+    return map_steps(workflow, changed)
+
+
+def _left_for_later_cells(run: Run, uses: Uses) -> list[str]:
+    """Return the variables that have stayed on their nodes although no line has used them, as a lone reader does."""
+    found = []
+    for use in uses.unread_assignments():
+        for name, step in use.outputs.items():
+            # Only what has arrived anyway. Loading a large result would slow down all cells.
+            payload = run._arrived.payloads.get(StepName(step))
+            is_small = payload is not None and (payload.is_loaded or payload.size_bytes < _PLACEHOLDER_BYTES)
+            if is_small and _is_block(run, step) and _has_stayed(run, step):
+                found.append(name)
+    return found
+
+
+def _is_block(run: Run, step: str) -> bool:
+    """Whether a step runs statements. Any other one fails if its result cannot be sent."""
+    line = None if run.record.cell is None else run.record.cell.of(step)
+    return line is not None and (line.is_code or line.is_part)
+
+
+def _has_stayed(run: Run, step: str) -> bool:
+    try:
+        return stayed_in(run._stored(step)) is not None
+    except Exception:  # noqa: BLE001  # Loading a result runs code of its classes. The notebook makes it instead.
+        return True
+
+
+def _kind_of(step: StepRecord) -> str:
+    return "" if step.failure is None else step.failure.type_name
+
+
+def _groups_of(steps: Iterable[StepRecord], uses: Uses) -> set[int]:
+    return {group for step in steps if (group := uses.group_of(step.name)) is not None}
+
+
+def _done_groups(run: Run, uses: Uses) -> set[int]:
+    record = run.record
+    known = {*map(line_of, record.table.names), *record.table.names, *(group.name for group in record.groups)}
+    unfinished = {group for name, group in uses.groups.items() if name not in known}
+    unfinished |= _groups_of(filter(_is_unfinished, record.steps.values()), uses)
+    return set(uses.groups.values()) - unfinished
+
+
+def _is_unfinished(step: StepRecord) -> bool:
+    return not step.status.succeeded and step.fallback is None

@@ -1,0 +1,177 @@
+"""Makes steps of the calls of the notebook's functions inside arguments, as in `both(fit(1), fit(2))`.
+
+The notation evaluates such arguments in the notebook, one after another. `leaving.py` says which calls may leave it.
+So that no result changes, these steps are never cached, and only run on nodes that the notebook has started. Like the
+moved calls of a stage, they return to the notebook if they fail on a node: see `failures`.
+"""
+
+from __future__ import annotations
+
+import ast
+from collections.abc import Callable, Iterator, Mapping
+from types import FunctionType
+from typing import Any, NamedTuple
+
+from msgspec.structs import replace
+
+from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.trees import Comprehension, at, copied_tree, load
+from mpreg_lab.cells.workflows.flow import Statement
+from mpreg_lab.cells.workflows.notation import Script
+from mpreg_lab.cells.workflows.process_state import has_own_setup, is_self_contained
+from mpreg_lab.cells.workflows.rewriting import Written
+from mpreg_lab.cells.workflows.statements import free_name
+from mpreg_lab.cells.workflows.syntax import Line, Source
+from mpreg_lab.cells.workflows.translation import Cell
+from mpreg_lab.earlier_cells import texts_of
+from mpreg_lab.types import StepName
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
+from mpreg_lab.workflow.steps.findings import EVERYTHING
+
+from .leaving import Judge, Judgement
+from .lifting import assignment_of, block_of, with_references
+
+
+class _Lifted(NamedTuple):
+    """The step of a call, with its code and its line."""
+
+    step: Step
+    code: str
+    line: Line
+
+
+class InnerCalls:
+    """The calls inside the arguments of one cell.
+
+    Args:
+        taken: The names of its steps. It receives the new ones.
+        can_send: Whether the nodes can have the variable of this name, and would use it as the notebook does.
+    """
+
+    def __init__(
+        self,
+        source: Source,
+        cell: Cell,
+        namespace: Mapping[str, object],
+        taken: set[str],
+        can_send: Callable[[str, object], bool],
+    ) -> None:
+        self._source = source
+        self._taken = taken
+        self._can_send = can_send
+        self._judgements = _judge_calls(cell, namespace)
+        self._lifted: list[_Lifted] = []
+
+    @property
+    def names(self) -> tuple[str, ...]:
+        """The steps that were made so far."""
+        return tuple([each.step.name for each in self._lifted])
+
+    def has_calls(self, line: Line) -> bool:
+        """Whether a line has a call that may become a step."""
+        return any(position_of(call) in self._judgements for call in line.whole_arguments)
+
+    def lift(self, line: Line, variables: Mapping[str, Any]) -> dict[str, object]:
+        """Let a line refer to the steps of its calls. Return the further variables that its code needs."""
+        calls = [call for call in line.whole_arguments if call in line.local_calls and self._can_leave(call, variables)]
+        references: dict[ast.expr, object] = {call: self._add(call, line, variables) for call in calls}
+        return with_references(line, references) if references else {}
+
+    def add_to(self, script: Script, lines: dict[str, CellLine]) -> Script:
+        """Return a script that has the steps, each before that of its line. `lines` receives their descriptions."""
+        if not self._lifted:
+            return script
+        before: dict[tuple[int, int | None], list[Step]] = {}
+        numbers = dict(script.lines)
+        groups = script.outcome.uses.groups
+        for step, code, line in self._lifted:
+            number = numbers[step.name] = line.statement.lineno
+            before.setdefault((number, line.group), []).append(step)
+            lines[step.name] = CellLine(f"line {number}", code, is_code=True, watched=EVERYTHING, is_stage=True)
+            assert line.group is not None
+            groups[step.name] = line.group
+        steps: list[Step] = []
+        for step in script.workflow.steps:
+            steps += [*before.pop((numbers[step.name], groups.get(step.name)), ()), step]
+        return replace(script, workflow=replace(script.workflow, steps=tuple(steps)), lines=numbers)
+
+    def _can_leave(self, call: ast.Call, variables: Mapping[str, Any]) -> bool:
+        judgement = self._judgements.get(position_of(call))
+        if judgement is None:
+            return False
+        used = {name: variables[name] for name in sorted(judgement.facts.reads & variables.keys())}
+        statement = Statement(0, Written(at(call, ast.Expr(call))), judgement.facts.effects)
+        if not all(self._can_send(name, value) for name, value in used.items()):
+            return False
+        return judgement.is_worth_steps(used) and is_self_contained(statement, used)
+
+    def _add(self, call: ast.Call, line: Line, variables: Mapping[str, Any]) -> Ref:
+        """Add the step of a call, after those of the calls that are its arguments."""
+        inputs: dict[str, Ref] = {}
+        replaced: dict[ast.AST, ast.AST] = {}
+        for argument in _direct_calls(call):
+            if position_of(argument) in self._judgements:
+                keyword = f"<argument {len(inputs)}>"
+                inputs[keyword] = self._add(argument, line, variables)
+                replaced[argument] = at(argument, load(keyword))
+        expression = copied_tree(call, replaced)
+        code = self._source.segment(call)
+        name = StepName(free_name(code, self._taken))
+        self._taken.add(name)
+        body = assignment_of(at(call, ast.Pass()), expression)
+        function, given = block_of(self._source, code, body, [each.id for each in free_names(expression)], variables)
+        step = Step(name, SENT_FUNCTION, (function,), given | inputs, cache=False, always_run=True)
+        self._lifted.append(_Lifted(step, code, line))
+        return Ref(name)
+
+
+def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> dict[object, Judgement]:
+    """Return the calls of the notebook's functions that may leave it, by their positions."""
+    flow = cell.read_flow
+    lines = [line for line in cell.lines.values() if line.group is not None]
+    own = [call for line in lines for whole in line.whole_arguments for call in _own_calls(whole, namespace)]
+    if flow is None or not own or has_own_setup(texts_of(namespace)):
+        return {}
+    judge = Judge(namespace, is_seeded=bool(flow.rules.seeded), is_cached=False)
+    calls = sorted((call for line in lines for call in line.local_calls), key=_start, reverse=True)
+    judgements: dict[ast.Call, Judgement] = {}
+    for statement in sorted((*flow.here, *flow.steps), key=lambda each: each.position):
+        while calls and calls[-1].lineno <= (statement.node.end_lineno or 0):
+            call = calls.pop()
+            judgements[call] = judge.peek(call)
+        judge.read(statement.node)
+    # The notebook makes the other calls before the run. None may do anything that a call above it must not see.
+    last = max((_start(call) for call, each in judgements.items() if _has_effects(each)), default=(0, 0))
+    return {
+        position_of(call): judgements[call]
+        for call in own
+        if call in judgements and not judgements[call].must_stay and _start(call) > last
+    }
+
+
+def _has_effects(judgement: Judgement) -> bool:
+    facts = judgement.facts
+    return judgement.must_stay and bool(facts.changes or facts.side_effects or facts.carries)
+
+
+def _start(call: ast.Call) -> tuple[int, int]:
+    return call.lineno, call.col_offset
+
+
+def _own_calls(call: ast.Call, namespace: Mapping[str, object]) -> Iterator[ast.Call]:
+    """Yield a call of a function of the notebook, and those among its arguments. Loops have their own stages."""
+    function = namespace.get(getattr(call.func, "id", ""))
+    if type(function) is not FunctionType or is_library(function.__module__):
+        return
+    if not any(isinstance(part, Comprehension | ast.NamedExpr) for part in ast.walk(call)):
+        yield call
+        for argument in _direct_calls(call):
+            yield from _own_calls(argument, namespace)
+
+
+def _direct_calls(call: ast.Call) -> list[ast.Call]:
+    arguments = [*call.args, *(keyword.value for keyword in call.keywords if keyword.arg)]
+    return [each for each in arguments if isinstance(each, ast.Call)]
