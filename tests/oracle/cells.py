@@ -339,7 +339,7 @@ def _ties(seed: int) -> dict[str, str]:
 def generate(seed: int) -> Program:
     """Return a notebook that sets some variables, runs a cell with the magic, and looks at all variables.
 
-    One in three has no `--assign`. Its last line then describes some of the variables, and only that is compared.
+    Every other one has no `--assign`. Its last line then describes some of the variables, and only that is compared.
     With the cache, it does so three times: the cell is first unchanged, and then has one more line.
     """
     draws = random.Random(f"cell {seed}")
@@ -354,7 +354,7 @@ def generate(seed: int) -> Program:
     before = [writer.statement(["call", "constant"]) for _ in range(draws.randrange(4))]
     lines = [writer.statement() for _ in range(draws.randint(3, 12))]
     has_cache = draws.random() < 0.25 and not has_places  # A cached line does not write again.
-    assigns = random.Random(f"assign {seed}").random() > 1 / 3
+    assigns = random.Random(f"assign {seed}").random() > 1 / 2
     names = [name for kind, of_kind in NAMES.items() if kind not in _NOT_DESCRIBED for name in of_kind]
 
     def ended(statements: list[str]) -> list[str]:

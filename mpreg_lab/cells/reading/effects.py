@@ -20,7 +20,7 @@ from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
-from mpreg_lab.values.inspection.texts import is_formula
+from mpreg_lab.values.inspection.texts import is_formula, names_in
 
 from .handled import handled_by
 from .item_paths import OwnCall, is_of_one_item
@@ -64,6 +64,8 @@ from .texts import GAP, appended, formatted, outlined, separator, text_of
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
+_CALLED_WORD = re.compile(r"(?<![\w.])[^\W\d]\w*(?=[.(])")
+"""A word of a formula that is no column, such as `np` in `np.log(x)`."""
 _ANY = "*"
 """The keyword for arguments that may go to any parameter."""
 _MOST_VISITS = 4
@@ -111,6 +113,7 @@ class Effects:
         printing: Its calls that print.
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
+        formula_names: For each function, the modules and functions that only a formula which it receives names.
         compared: The objects that its functions compare with `is`, and get from several arguments or variables.
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
@@ -150,6 +153,7 @@ class Effects:
     printing: set[ast.AST] = field(default_factory=set)
     drawing: set[ast.Call] = field(default_factory=set)
     with_formulas: set[ast.Call] = field(default_factory=set)
+    formula_names: dict[Code, set[str]] = field(default_factory=dict)
     compared: set[Object] = field(default_factory=set)
     compares_with_module: bool = False
     registers_callback: bool = False
@@ -1077,17 +1081,29 @@ class Reader:
                 self.on_name(self._name(name, call.node))
                 if call.name in ("query", "eval"):
                     self._act(Act.NEEDS_NAMESPACE)
-        if not self._calls:
-            self._read_formulas(call, is_code=evaluates or bool(catalog.evaluates_texts(call.origin)))
+        self._read_formulas(call, is_code=evaluates or bool(catalog.evaluates_texts(call.origin)))
 
     def _read_formulas(self, call: LibraryCall, *, is_code: bool) -> None:
         """Note a call that needs variables which only a text names. A step that is just this call would lack them."""
         texts = [each.text for each in part(call.given) if each.text and (is_code or is_formula(each.text))]
+        if self._calls:
+            self._note_formula_names(self._calls[-1], texts if call.origin else [])
+            return
         columns = self._columns_given_to(call) if texts else ()
         for name in sorted({word for text in texts for word in _WORD.findall(text)}):
             if name not in columns and (name in self.variables or name in self._existing.namespace):
                 self.on_name(self._name(name, call.node))
                 self._effects.with_formulas.add(call.node)
+
+    def _note_formula_names(self, code: Code, texts: Sequence[str]) -> None:
+        """A function is sent with what its own code and texts name, but not with what its arguments do."""
+        used = {word for text in texts for word in _CALLED_WORD.findall(text)} - code.names
+        used = {name for name in used if name in self.variables or name in self._existing.namespace}
+        if not used or not code.is_plain or code.node is None:
+            return
+        own = [each.value for each in ast.walk(code.node) if isinstance(each, ast.Constant)]
+        used -= {word for text in own if isinstance(text, str) for word in names_in(text)}
+        self._effects.formula_names.setdefault(code, set()).update(used)
 
     def _columns_given_to(self, call: LibraryCall) -> Collection[object]:
         """Return the columns of the data in `ols(formula, data)`, if that is a table of the notebook."""

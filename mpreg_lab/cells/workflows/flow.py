@@ -267,7 +267,7 @@ class Flow:
         self._makers.update(dict.fromkeys(effects.defined, statement))
         code = self._code_in(union(map(self._before, effects.reads)) | effects.defined)
         late = statement.late = _names_of(code)
-        self.needed |= late | effects.reads.keys()
+        self.needed |= late.union(effects.reads, *effects.formula_names.values())
         statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
         if statement.is_here:
             self.here.append(statement)
@@ -703,6 +703,10 @@ class Flow:
         self._doubt_hidden_changes(statement)
         self._doubt_early_changes(statement)
         statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
+        # What cannot be sent has no copies: its lines are one step, or run in the notebook.
+        seeing = [
+            name for name in seeing if name in statement.changed or not has(reach(self._before(name)), Trait.LOCAL)
+        ]
         results = [name for name in seeing if name in self.latest]
         is_for_run = not statement.changed and self._can_keep_for_run(statement, seeing)
         is_unseen_fit = not is_for_run and self._is_unseen_fit(statement, seeing)
@@ -738,6 +742,11 @@ class Flow:
         for name in variables:
             # A node warns of the copy of a random generator.
             is_told = name in self._told or is_generator_class(type(self._namespace.get(name)))
+            if has(self._before(name), Trait.ITERATOR) and name not in {
+                *self._read_on_node(statement),
+                *statement.late,
+            }:
+                continue  # The notebook reads it.
             if isinstance(statement.node, ast.Expr) or not is_told:
                 self._told.add(name)
                 self.doubts.append(
@@ -842,6 +851,7 @@ class Flow:
             if not stale:
                 continue
             self._read(statement, function.code.names - statement.effects.certain)
+            self._read(statement, sorted(statement.effects.formula_names.get(function.code, ())))
             holders = [name for name, objects in held.items() if function in objects]
             is_named = all(self._before(name) == {function} and name not in self.latest for name in holders)
             if function.code.is_plain and is_named:
@@ -866,6 +876,9 @@ class Flow:
     ) -> dict[Object, set[str]]:
         """Return the stale variables of each function, with those of the functions that it may call."""
         stale = {each: {name for name in _names_of([each]) if self._is_stale(name, each, statement)} for each in code}
+        for each in code:
+            assert each.code is not None
+            stale[each].update(statement.effects.formula_names.get(each.code, ()))
         todo = [each for each in code if stale[each]]
         if not todo:
             return stale

@@ -9,7 +9,7 @@ from typing import Any
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import ParameterValue, Ref, follow, substitute
-from mpreg_lab.workflow.steps.blocks import Missing, set_generators
+from mpreg_lab.workflow.steps.blocks import Missing, set_generators, stayed_in
 from mpreg_lab.workflow.steps.containers import find
 
 from .uses import Uses
@@ -79,6 +79,7 @@ class Outcome:
                 value = next((each for each in found if type(each) is not Missing or each.kind), Missing())
             except Exception:  # noqa: BLE001  # It is the exception of the step, which the run reports.
                 continue
+            value = stayed_in(value) or value
             if type(value) is Missing:
                 value = value.restored()
             if type(value) is not Missing:

@@ -357,7 +357,7 @@ class Run(SavedRun):
         """Return a result. Raise the reason if the step of a cell has no value for its variable."""
         if (stayed := stayed_in(value)) is not None:
             raise UnserialisableResultError(
-                f"{name!r} has stayed on its node, because a {stayed.kind} cannot be sent. Assign what you need of it "
+                f"{name!r} has stayed on its node, because this {stayed.kind} cannot be sent. Assign what you need "
                 "in the same cell, or run its line in a plain cell",
                 step=str(name),
             )

@@ -24,21 +24,22 @@ def test_the_steps_between_the_queries_are_cached_until_the_rows_change(notebook
         notebook.run(PIPELINE)
         return notebook.run(STATES).split(), postgres.sql("select * from report order by shop")
 
-    computed = ["True:done", *["False:done"] * 3, "True:done"]
+    computed = ["True:done", "False:done", "True:done"]
 
     assert execute() == (computed, ["1|8|4", "2|4|4"])
     postgres.sql("drop table report")
-    assert execute() == (["True:done", *["False:cached"] * 3, "True:done"], ["1|8|4", "2|4|4"])
+    assert execute() == (["True:done", "False:cached", "True:done"], ["1|8|4", "2|4|4"])
     postgres.sql("insert into sales values (2, 6)")
     assert execute() == (computed, ["1|8|4", "2|10|5"])
 
 
 def test_a_connection_that_the_cell_opens_stays_in_the_notebook(notebook, postgres):
+    notebook.run("def total_of(sales):\n    return sales.amount.sum()")
     notebook.run("""
         %%mpreg_workflow -o run
         connection = engine.connect()
         sales = pd.read_sql("select amount from sales where shop = 1", connection)
-        total = sales.amount.sum()
+        total = total_of(sales)
         connection.execute(sa.text(f"create table sums as select {total}"))
         connection.commit()
         connection.close()

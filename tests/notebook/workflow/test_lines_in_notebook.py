@@ -469,3 +469,79 @@ def test_finding_that_a_value_cannot_be_sent_does_not_search_its_parts():
 
     assert cannot_be_sent(nested)
     assert len(attempts) <= 4
+
+
+SALES = """
+import datetime, re, uuid
+from sklearn.linear_model import Ridge
+sales = pd.DataFrame({"amount": [3.0, None, 9.0]})
+same, history, model = sales, [], Ridge()
+def new_id(): return uuid.uuid4().hex
+def slug(title): return title.lower()
+def published(table): table.to_csv("published.csv")
+"""
+
+
+@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
+def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(notebook, flags):
+    notebook.run_cell(SALES, store_history=True).raise_error()
+    text = (
+        "sales['amount'] = sales.amount.fillna(100)\nmodel.fit([[1], [2]], [1, 2])\n"
+        "sales['pid'] = [place(n) for n in sales.amount]\nhistory.append(square(2))\nlast = place(0)\n"
+        "total = sales.amount.sum()\nstore.save(total)"
+    )
+
+    shown = execute(notebook, text, flags)
+
+    names = notebook.user_ns
+    assert lines_of(notebook) == ([2, 3, 7, 8], [4, 5, 6])
+    assert (names["sales"].amount.sum(), names["history"], hasattr(names["model"], "coef_")) == (112, [4], True)
+    assert names["same"] is names["sales"]
+    assert os.getpid() not in [*names["sales"].pid, names["run"]["last"]]
+    assert names["run"]["total"] == 112
+    assert "keeps its old" not in shown.stdout
+
+
+def test_ids_dates_and_draws_above_a_write_are_new_with_the_cache(notebook):
+    notebook.run_cell(SALES, store_history=True).raise_error()
+    made = [
+        "uuid.uuid4()",
+        "new_id()",
+        "np.random.default_rng().random()",
+        "np.random.rand()",
+        "datetime.datetime.now()",
+    ]
+
+    for value in made:
+        for _ in range(2):
+            execute(notebook, f"a = square(2)\nnew = {value}\nb = square(3)\nstore.save(new)", "--cache")
+        first, second = notebook.user_ns["store"].saved[-2:]
+        assert first != second, value
+    assert notebook.user_ns["run"].record.steps["b"].status == "cached"
+
+
+def test_nothing_is_written_below_a_failure_above_a_write(notebook, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    notebook.run_cell(SALES, store_history=True).raise_error()
+
+    for failing in ("sales.amount.astype(int)", "square(None)"):
+        for writing in ("sales.to_csv('published.csv')", "published(sales)"):
+            with pytest.raises((TypeError, NotationError)):
+                execute(notebook, f"x = {failing}\n{writing}\nstore.save(1)")
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_lines_above_a_write_stay_if_they_are_brief_or_their_steps_would_cost_too_much(notebook):
+    notebook.run_cell(SALES, store_history=True).raise_error()
+
+    def steps_for(text):
+        execute(notebook, f"titles = ['A'] * len(store.load())\n{text}\nstore.save(1)", "")
+        return len(notebook.user_ns["run"].record.steps)
+
+    assert steps_for("x = sales.dropna()\ny = x.amount * 2") == 0
+    assert notebook.user_ns["run"]["y"].tolist() == [6, 18]
+    # The steps of brief calls may cost 0.15 s, and each costs 2 ms.
+    assert steps_for("titles = titles * 20\nx = [slug(each) for each in titles]") == 60
+    assert steps_for("titles = titles * 30\nx = [slug(each) for each in titles]") == 0
+    assert steps_for("titles = titles * 30\nx = [slug(each) | retries(1) for each in titles]") == 90

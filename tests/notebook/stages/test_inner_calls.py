@@ -1,0 +1,119 @@
+"""The calls of the notebook's functions inside arguments are steps, unless that could change a result."""
+
+import os
+import random
+
+import pytest
+
+from mpreg_lab.view.summaries.cell_lines import by_lines
+from tests.gate.probe import describe
+from tests.notebook.magics import test_magics
+from tests.notebook.workflow.everyday_cells import define, execute, in_plain_python
+
+shell = test_magics.shell
+
+SETUP = """
+import heapq, mimetypes, os, random, sqlite3, sys, uuid
+mimetypes.add_type("text/x-sales", ".sales")
+calls, rows, tickets = [], [[3], [1]], iter(range(9))
+def both(left, right): return [left, right]
+def fit(depth): return depth * 2
+def place(_): return os.getpid()
+def new_id(): return uuid.uuid4().hex
+def noted(n):
+    calls.append(n)
+    return len(calls)
+def first_row(): return rows[0]
+def kind(): return mimetypes.guess_type("may.sales")[0]
+def drawn(): return random.random()
+def save(text):
+    with open("note.txt", "w") as file: file.write(text)
+def read():
+    with open("note.txt") as file: return file.read()
+def merged(): return heapq.merge(*rows)
+def only_at_home(home):
+    if os.getpid() != home: raise OSError("no licence here")
+    return 1
+save("old")
+random.seed(5)
+"""
+
+
+@pytest.fixture
+def notebook(shell, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    define(shell, f"%mpreg start 1 --processes\n{SETUP}")
+    yield shell
+    shell.reset(new_session=False)
+    random.seed()
+
+
+def needs_of(shell):
+    return {name: set(step.plan.needs) for name, step in by_lines(shell.user_ns["run"].record).steps.items()}
+
+
+def test_the_calls_are_independent_steps_in_the_graph(notebook):
+    for flags in ("", "--assign"):
+        execute(notebook, "result = both(fit(fit(1)), right=[place(0), 7])", flags)
+
+        run = notebook.user_ns["run"]
+        assert needs_of(notebook) == {
+            "fit(1)": set(),
+            "fit(fit(1))": {"fit(1)"},
+            "place(0)": set(),
+            "result": {"fit(fit(1))", "place(0)"},
+        }
+        assert run.results == {"result": [4, [run["place(0)"], 7]]}
+        assert run["place(0)"] != os.getpid()
+
+
+def test_they_never_come_from_the_cache_but_the_call_around_them_does(notebook):
+    ids = set()
+    for _ in range(2):
+        execute(notebook, "result = both(fit(1), fit(2))\nbatch = both(new_id(), 0)", "--cache")
+        ids.add(notebook.user_ns["run"]["batch"][0])
+
+    statuses = {name: step.status for name, step in notebook.user_ns["run"].record.steps.items()}
+    assert statuses == {"fit(1)": "done", "fit(2)": "done", "result": "cached", "new_id()": "done", "batch": "done"}
+    assert len(ids) == 2
+
+
+def test_a_call_that_changes_draws_or_writes_stays_in_the_notebook(notebook):
+    cells = [
+        "result = both(noted(1), noted(2))",
+        "result = both(drawn(), drawn())",
+        "result = both(fit(next(tickets)), fit(next(tickets)))",
+        "result = both(read(), save('new'))",
+        "result = both(first_row(), kind())",
+        "result = both(fit(rows[0]), rows[0].pop())",
+        "result = both(*fit([1]))",
+    ]
+
+    for cell in cells:
+        expected = in_plain_python(SETUP, cell)[0]
+        define(notebook, SETUP)
+        execute(notebook, cell)
+        found = notebook.user_ns
+        assert list(found["run"].record.steps) == ["result"], cell
+        assert describe((found["run"]["result"], found["calls"])) == describe((expected["result"], expected["calls"]))
+
+
+def test_the_notebook_makes_a_call_that_fails_on_a_node_or_whose_result_cannot_be_sent(notebook):
+    said = execute(notebook, f"result = both(only_at_home({os.getpid()}), fit(2)) | retries(1)")
+    assert notebook.user_ns["run"]["result"] == [1, 4]
+    assert "no licence here" in said
+
+    execute(notebook, "result = list(merged())")
+    assert notebook.user_ns["run"]["result"] == [1, 3]
+
+    with pytest.raises(TypeError, match="NoneType"):
+        execute(notebook, "result = both(fit(None), fit(2))")
+
+
+def test_they_stay_if_the_cell_does_not_wait_or_its_cluster_was_started_elsewhere(notebook):
+    execute(notebook, "result = both(place(0), 1)", "--detach")
+    assert notebook.user_ns["run"].wait()["result"] == [os.getpid(), 1]
+
+    define(notebook, "client = cluster.client()")
+    execute(notebook, "result = both(place(0), 1)", "-c client")
+    assert notebook.user_ns["run"]["result"] == [os.getpid(), 1]

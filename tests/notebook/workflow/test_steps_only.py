@@ -1,0 +1,129 @@
+"""Without `--assign`, `run[name]` is what Python would leave, or a message says why not."""
+
+import random
+from fractions import Fraction
+
+import numpy as np
+import pytest
+
+from tests.gate.probe import describe
+from tests.notebook.magics import test_magics
+from tests.notebook.workflow.everyday_cells import define, execute, in_plain_python
+
+shell = test_magics.shell
+
+SETUP = """
+import numpy as np, pandas as pd
+from sklearn.linear_model import Ridge
+RATE, prices, X = 3, [3, 1, 2], [[1.0], [2.0], [6.0]]
+sales = pd.DataFrame({"x": [1.0, None, 3.0]})
+def net(price): return price - 1
+def counted(rows):
+    rows.append(0)
+    return len(rows)
+"""
+
+
+@pytest.fixture
+def notebook(shell):
+    define(shell, f"%mpreg start 1 --processes\n{SETUP}")
+    yield shell
+    shell.reset(new_session=False)
+    np.random.seed()
+    random.seed()
+
+
+def test_the_run_has_the_values_of_python_and_no_warning(notebook):
+    cells = {
+        "result = sum(map(lambda p: p * RATE, prices))": "result",
+        "result = list(map(lambda p: net(p), filter(lambda p: p < RATE, prices)))": "result",
+        "result = pd.eval('sales.x * RATE')": "result",
+        "ranked = sorted(prices)\nranked.append(9)": "ranked",
+        "ranked = sorted(prices)\nlast = ranked.pop()": "ranked",
+        "counts = np.zeros(2)\nnp.add.at(counts, [0], 1)": "counts",
+        "model = Ridge()\nmodel.fit(X, prices)": "model.coef_",
+        "model = Ridge()\na = model.fit(X, prices).score(X, prices)\nb = model.fit(X, X).score(X, X)": "model.coef_",
+        "rng = np.random.default_rng(1)\na = rng.normal(size=2)": "rng.normal()",
+    }
+
+    for cell, look in cells.items():
+        expected = eval(look, in_plain_python(SETUP, cell)[0])
+        execute(notebook, cell)
+        run, name = notebook.user_ns["run"], look.partition(".")[0]
+        assert describe(eval(look, {name: run[name]})) == describe(expected), cell
+        assert not run.notices, cell
+
+
+def test_a_change_that_would_order_parallel_steps_or_is_the_notebooks_has_a_message(notebook):
+    define(notebook, "fitted = Ridge().fit(X, X)")
+    cells = {
+        "model = Ridge()\nscores = [model.fit(X, [n, 0, 1]).score(X, prices) for n in range(2)]": "copy of 'model'",
+        "guesses = fitted.fit(X, prices).predict(X)": "copy of 'fitted'",
+        "rows = sorted(prices)\nn = counted(rows)": "copy of 'rows', so the run cannot see",
+        "n = counted(prices)": "copy of 'prices', so the notebook cannot see",
+    }
+
+    for cell, message in cells.items():
+        assert message in execute(notebook, cell), cell
+        assert notebook.user_ns["run"].notices
+    for harmless in ("guesses = fitted.predict(X)", "rows = sorted(prices)\nn = net(len(rows))"):
+        assert "copy" not in execute(notebook, harmless)
+    execute(notebook, next(iter(cells)))
+    assert list(notebook.user_ns["run"].record.steps) == ["model", "scores[0]", "scores[1]"]
+
+
+def test_the_fits_of_one_model_stay_parallel_although_the_run_keeps_the_last(notebook):
+    execute(notebook, "model = Ridge()\na = model.fit(X, prices).score(X, prices)\nb = model.fit(X, X).score(X, X)")
+
+    steps = notebook.user_ns["run"].record.steps
+    assert not any("a" in step.plan.needs for step in steps.values())
+    assert steps["a"].plan.needs == ("model (1)",)
+
+
+def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
+    cell = "noise = pd.Series(np.random.rand(3))"
+    expected = in_plain_python(f"{SETUP}\nnp.random.seed(1)", cell)[0]["noise"]
+    define(notebook, "np.random.seed(1)")
+
+    assert "seed" not in execute(notebook, cell)
+    assert notebook.user_ns["run"]["noise"].equals(expected)
+    assert "seed" not in execute(notebook, f"{cell} | retries(1)")
+    assert "line 3 may draw random numbers" in execute(notebook, f"{cell}\nmore = np.random.rand(3)")
+
+
+def test_a_cell_without_steps_has_its_imports_in_the_run(notebook):
+    execute(notebook, "from fractions import Fraction\nwhole = 2")
+
+    assert notebook.user_ns["run"]["Fraction"] is Fraction
+    assert notebook.user_ns["run"].results == {"whole": 2}
+
+
+def test_the_amount_of_a_resource_is_not_counted_and_a_warning_names_limit(shell):
+    define(shell, "%mpreg start a=gpu\ndef net(price): return price - 1")
+
+    with pytest.warns(UserWarning, match=r"amounts of resources are not counted.*limit\(1\)") as caught:
+        execute(shell, "nets = [net(n) @ {'gpu': 1} for n in range(3)]")
+
+    assert (len(caught), shell.user_ns["run"]["nets"]) == (1, [-1, 0, 1])
+    assert "amounts" not in execute(shell, "a = net(1) @ {'gpu'}\nb = net(1) @ {'gpu': 1} | limit(1)")
+
+
+@pytest.mark.weekly  # It needs statsmodels.
+def test_a_formula_finds_the_names_of_the_notebook_wherever_it_stands(notebook):
+    pytest.importorskip("statsmodels")
+    define(notebook, "import patsy\nimport statsmodels.formula.api as smf")
+    define(notebook, "data = pd.DataFrame({'x': [1.0, 2, 3, 5], 'y': [1, 3, 2, 7]})")
+    define(notebook, "def terms(formula): return smf.ols(formula, data).exog_names")
+    define(notebook, "formulas = ['y ~ np.log(x)', 'y ~ net(x)']")
+    cells = [
+        "model = smf.ols('y ~ np.log(x)', data=data)\nfound = len(model.exog_names)",
+        "rows = data.dropna()\nmodel = smf.ols('y ~ I(x * RATE)', rows)\nfound = len(model.exog_names)",
+        "models = [smf.ols(each, data) for each in formulas]\nfound = len(models[1].exog_names)",
+        "design = patsy.dmatrix('np.log(x)', data)\nfound = design.shape[1]",
+        "names = terms('y ~ np.log(x)')\nfound = len(names)",
+        "names = [terms(each) for each in formulas]\nfound = len(names[1])",
+    ]
+
+    for cell in cells:
+        execute(notebook, cell)
+        assert notebook.user_ns["run"]["found"] == 2, cell
