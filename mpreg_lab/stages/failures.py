@@ -108,6 +108,8 @@ def moved_steps(run: Run, name: str) -> list[StepName]:
     """Return the steps whose calls the notebook would make for one of `Rests.moved`, in the order of plain Python."""
     record = run.record
     assert record.cell is not None
+    if not record.cell.lines[name].stages and name in record.steps:  # It is a call inside an argument.
+        return [StepName(name)]
     loops = record.cell.lines[name].stages or ((name,),)
     steps = [step for stages in loops for step in steps_in_turn(record, stages)]
     if record.cell.is_helper(name):  # The notebook would also evaluate what an argument has around the calls.

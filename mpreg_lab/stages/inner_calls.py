@@ -2,7 +2,8 @@
 
 The notation evaluates such arguments in the notebook, one after another. `leaving.py` says which calls may leave it.
 So that no result changes, these steps are never cached, and only run on nodes that the notebook has started. Like the
-moved calls of a stage, they return to the notebook if they fail on a node: see `failures`.
+moved calls of a stage, they return to the notebook if they fail on a node, or draw from a generator that has a seed:
+see `failures`. Stored workflows name `run_inner_call`.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.effects import position_of
+from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.reading.trees import Comprehension, at, copied_tree, load
 from mpreg_lab.cells.workflows.flow import Statement
@@ -25,14 +27,27 @@ from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.cells.workflows.translation import Cell
 from mpreg_lab.earlier_cells import texts_of
+from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
+from mpreg_lab.workflow.steps.blocks import DRAW, run_block, runs_block
 from mpreg_lab.workflow.steps.findings import EVERYTHING
 
 from .leaving import Judge, Judgement
 from .lifting import assignment_of, block_of, with_references
+from .running import refusing_draws
+from .seeds import seeded_in_notebook
+from .split_cell import InnerSteps
+
+
+@runs_block
+def run_inner_call(body: FunctionType, output: str, /, **inputs: Any) -> Any:
+    """Evaluate a call. It fails if it draws from one of the generators in DRAW, which its code has not shown."""
+    generators = inputs.pop(DRAW, ())
+    with refusing_draws(generators if is_in_step() else ()):
+        return run_block(body, output, **inputs)
 
 
 class _Lifted(NamedTuple):
@@ -64,11 +79,13 @@ class InnerCalls:
         self._can_send = can_send
         self._judgements = _judge_calls(cell, namespace)
         self._lifted: list[_Lifted] = []
+        self._generators = () if cell.read_flow is None else seeded_in_notebook(cell.read_flow)
 
     @property
-    def names(self) -> tuple[str, ...]:
-        """The steps that were made so far."""
-        return tuple([each.step.name for each in self._lifted])
+    def made(self) -> InnerSteps:
+        """The steps so far."""
+        lines = {str(each.step.name): each.line.statement.lineno for each in self._lifted}
+        return InnerSteps(lines, self._generators if lines else ())
 
     def has_calls(self, line: Line) -> bool:
         """Whether a line has a call that may become a step."""
@@ -122,7 +139,9 @@ class InnerCalls:
         name = StepName(free_name(code, self._taken))
         self._taken.add(name)
         body = assignment_of(at(call, ast.Pass()), expression)
-        function, given = block_of(self._source, code, body, [each.id for each in free_names(expression)], variables)
+        names = [each.id for each in free_names(expression)]
+        function, given = block_of(self._source, code, body, names, variables, run_inner_call)
+        given |= {DRAW: self._generators} if self._generators else {}
         step = Step(name, SENT_FUNCTION, (function,), given | inputs, cache=False, always_run=True)
         self._lifted.append(_Lifted(step, code, line))
         return Ref(name)
@@ -135,7 +154,10 @@ def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> dict[object, Ju
     own = [call for line in lines for whole in line.whole_arguments for call in _own_calls(whole, namespace)]
     if flow is None or not own or has_own_setup(texts_of(namespace)):
         return {}
-    judge = Judge(namespace, is_seeded=bool(flow.rules.seeded), is_cached=False)
+    is_seeded = bool(seeded_in_notebook(flow))
+    if is_seeded and any(Act.DRAWS in each.effects.acts for each in flow.steps):
+        return {}  # If a call drew too, the notebook could not make up for it in its turn.
+    judge = Judge(namespace, is_seeded=is_seeded, is_cached=False)
     calls = sorted((call for line in lines for call in line.local_calls), key=_start, reverse=True)
     judgements: dict[ast.Call, Judgement] = {}
     for statement in sorted((*flow.here, *flow.steps), key=lambda each: each.position):

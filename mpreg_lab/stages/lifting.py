@@ -8,7 +8,7 @@ are *moved* to the nodes, which have only copies of the notebook's objects, and 
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import count
 from pathlib import PurePath
@@ -178,11 +178,16 @@ def assignment_of(statement: ast.stmt, expression: ast.expr) -> list[ast.stmt]:
 
 
 def block_of(
-    source: Source, title: str, body: Sequence[ast.stmt], names: Iterable[str], variables: Mapping[str, Any]
+    source: Source,
+    title: str,
+    body: Sequence[ast.stmt],
+    names: Iterable[str],
+    variables: Mapping[str, Any],
+    runner: Callable[..., Any] = run_block,
 ) -> tuple[partial[Any], dict[str, Any]]:
     """Return the function and the keyword arguments of a step that runs code with some variables."""
     known: Collection[str] = sorted(variables.keys() & {*names})
     modules = {name: variables[name] for name in known if type(variables[name]) is ModuleType}
     inputs = {name: variables[name] for name in known if name not in modules}
     inputs |= {name: list(value) for name, value in inputs.items() if isinstance(value, TemporaryList)}
-    return function_of(run_block, free_name(title, ()), body, VALUE, source.compiled([]), modules), inputs
+    return function_of(runner, free_name(title, ()), body, VALUE, source.compiled([]), modules), inputs

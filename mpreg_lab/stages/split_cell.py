@@ -41,11 +41,23 @@ class Rests(NamedTuple):
     overtaken: frozenset[int] = frozenset()
 
 
+class InnerSteps(NamedTuple):
+    """The steps of the calls inside arguments.
+
+    Attributes:
+        lines: The line of each.
+        generators: The global generators that have a seed, so that these steps must not draw from them.
+    """
+
+    lines: Mapping[str, int] = MappingProxyType({})
+    generators: tuple[str, ...] = ()
+
+
 class SplitCell:
     """A script without stages, and the plans for its loops.
 
     Args:
-        inner_calls: The steps of the calls inside arguments, which the script has already.
+        inner_calls: The script has these steps already.
     """
 
     def __init__(
@@ -55,7 +67,7 @@ class SplitCell:
         source: Source,
         plans: Sequence[StagePlan],
         overtaken: frozenset[int],
-        inner_calls: Sequence[str],
+        inner_calls: InnerSteps,
     ) -> None:
         self._inner_calls = inner_calls
         self._overtaken = overtaken
@@ -86,18 +98,19 @@ class SplitCell:
 
     def rests(self) -> Rests:
         """Describe the stages of the script that `build` returns."""
-        moved = list(self._inner_calls)
+        moved = dict(self._inner_calls.lines)
         repeatable: dict[str, frozenset[str]] = {}
         for name, shape in self._shapes.items():
             plans = self._plans[name] if shape != "whole" else []
             for plan in plans:
                 if plan.is_moved:
-                    moved += plan.names.values() if plan.line.is_group else [plan.rest(shape)]
+                    names = plan.names.values() if plan.line.is_group else [plan.rest(shape)]
+                    moved |= dict.fromkeys(names, plan.line.statement.lineno)
             if plans and _is_repeatable(plans):
                 repeatable |= dict.fromkeys([plan.rest(shape) for plan in plans], _only_of_stages(plans))
         generators = {name for plans in self._plans.values() for plan in plans for name in plan.generators}
-        states = generator_states(generators)
-        return Rests(tuple(dict.fromkeys(moved)), repeatable, self._joined(), states, self._overtaken)
+        states = generator_states(generators.union(self._inner_calls.generators))
+        return Rests(tuple(sorted(moved, key=moved.__getitem__)), repeatable, self._joined(), states, self._overtaken)
 
     def _joined(self) -> dict[str, Step]:
         plans = [plan for name, shape in self._shapes.items() if shape == "arguments" for plan in self._plans[name]]

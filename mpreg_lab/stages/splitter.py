@@ -53,7 +53,7 @@ from .lifting import (
     without_call,
 )
 from .seeds import has_draws_beside, may_be_overtaken, seeded_in_notebook, waiting_for_draws
-from .split_cell import SplitCell
+from .split_cell import InnerSteps, SplitCell
 
 IS_ENABLED = True
 """False: only loops with options get stages. The tests compare each split statement with the whole one."""
@@ -190,8 +190,10 @@ class Splitter:
                 script = waiting_for_draws(script, plan.line, step)
                 reason = f"line {plan.verdict.statement.node.lineno} may draw random numbers"
                 lines[step] = replace(lines[step], waits=(*lines[step].waits, reason))
-        lifted = () if inner_calls is None else inner_calls.names
-        return SplitCell(script, lines, self._source, plans, self._overtaken(plans, script), lifted)
+        inner = InnerSteps() if inner_calls is None else inner_calls.made
+        last_draw = max((script.outcome.uses.drawn_here.get(name, 0) for name in inner.generators), default=0)
+        overtaken = self._overtaken(plans, script) | {line for line in inner.lines.values() if line <= last_draw}
+        return SplitCell(script, lines, self._source, plans, overtaken, inner)
 
     def _lift_inner_calls(self, line: Line, variables: Callable[[], dict[str, Any]]) -> Mapping[str, object]:
         def can_send(name: str, value: object) -> bool:

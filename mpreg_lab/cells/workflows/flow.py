@@ -467,7 +467,7 @@ class Flow:
     def _read_on_node(self, statement: Statement) -> set[str]:
         """Return the variables that a statement names outside of the calls which the notebook makes for it."""
         calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
-        early = {part for call in calls if position_of(call) in self.rules.early_calls for part in ast.walk(call)}
+        early = {part for call in calls if position_of(call) in self.rules.skipped for part in ast.walk(call)}
         early |= {
             part
             for each in ast.walk(statement.node)

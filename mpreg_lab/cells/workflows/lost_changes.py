@@ -22,6 +22,7 @@ from .observed import Observed, Place
 from .uses import Holder, Use, subject_for
 
 _ELSEWHERE = "or run the line in a plain cell"
+_AFTERWARDS = ("the run", "the notebook")
 _MOVED = "generator"
 """Results that 0.7.0 has cached have this finding for both a seed and a draw."""
 
@@ -126,7 +127,8 @@ class LostChanges:
             if not name or name in foreseen:
                 continue
             viewer = self._viewer(holder, statements)
-            if not viewer and is_shared and not changed.is_replaced:
+            is_seen_sooner = not viewer or (viewer in _AFTERWARDS and not self._uses.assigns)
+            if is_seen_sooner and is_shared and not changed.is_replaced:
                 viewer = "the other items"
             if viewer:
                 subject = subject_for([use for use in statements if holder in use.reads] or statements)

@@ -560,6 +560,12 @@ def peek(): return m.coef_
 REFIT = "b = m.fit(matrix, [3, 9]).score(matrix, [1, 2])"
 
 
+def are_fits_apart(cell):
+    """Whether no line waits for the change of another one. The last line may keep its own for the run."""
+    steps = cell.read_flow.steps
+    return not any(each.changed or each.joined for each in steps[:-1]) and not steps[-1].joined
+
+
 @pytest.mark.parametrize("in_cell", [False, True])
 @pytest.mark.parametrize(
     ("model", "later", "is_apart"),
@@ -582,7 +588,7 @@ def test_a_refit_stays_a_line_of_the_notation_unless_the_first_fit_matters(noteb
 
     cell = translate(Source(text), notebook, assigns=False, earlier=())
 
-    assert (cell.flow is None) == is_apart
+    assert are_fits_apart(cell) == is_apart
 
 
 @pytest.mark.parametrize(("call", "total"), [("np.add(a, 5, b)", 12), ("np.negative(a, b)", -2), ("np.add(a, b)", 0)])
@@ -924,7 +930,7 @@ def test_a_fit_stays_a_line_if_later_ones_see_only_parameters(cluster, notebook,
     expected = execute(made + text, dict(notebook))["x"]
     source = Source(made + text if in_cell else text)
 
-    assert (translate(source, notebook, assigns=False, earlier=()).flow is None) == is_apart
+    assert are_fits_apart(translate(source, notebook, assigns=False, earlier=())) == is_apart
     assert repr(cluster.run(script_of(source.text, notebook).workflow)["x"]) == repr(expected)
 
 
@@ -1066,7 +1072,7 @@ def test_a_refit_stays_a_line_wherever_its_model_comes_from(cluster, notebook, t
     expected = execute(MODELS + REFITS + text, dict(notebook))["x"]
     execute(MODELS + REFITS, notebook)
 
-    assert (translate(Source(text), notebook, assigns=False, earlier=()).flow is None) == is_apart
+    assert are_fits_apart(translate(Source(text), notebook, assigns=False, earlier=())) == is_apart
     assert repr(cluster.run(script_of(text, notebook).workflow)["x"]) == repr(expected)
 
 

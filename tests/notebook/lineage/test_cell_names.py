@@ -269,7 +269,8 @@ def test_a_rerun_assigns_the_lines_that_ran_first(shell):
 
 
 def test_a_later_cell_is_told_that_a_step_lacks_a_change(shell):
-    assert said(shell, "%%mpreg\nrows = load()\nother = load()\nrows.sort()") == ""
+    first = said(shell, "%%mpreg\nrows = load()\nother = load()\ntaken = [rows.pop() for _ in 'ab']")
+    assert first.startswith("line 4 works on a copy of 'rows'")
 
     assert said(shell, "%%mpreg\nfirst = other[0]") == ""
     assert "'rows' does not have the change in line 4" in said(shell, "%%mpreg\nfirst = rows[0]")

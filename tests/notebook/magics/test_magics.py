@@ -58,7 +58,8 @@ def test_a_cell_runs_on_the_newest_cluster_and_gives_the_run(shell: InteractiveS
 
 def test_a_cluster_function_that_ran_in_the_notebook_is_reported_once(shell: InteractiveShell):
     run(shell, "%mpreg start 1")
-    run(shell, "@cluster.function\ndef double(x): return 2 * x\ndef here(x): return x")
+    run(shell, "import platform")  # Pure calls would be steps.
+    run(shell, "@cluster.function\ndef double(x): return platform.node() and 2 * x\ndef here(x): return x")
     cell = "a = echos(double(3), here(1))\nb = echo(double(4))\nc = echo(lambda: double(1))"
 
     said = printed(shell, f"%%mpreg_workflow\n{cell}")

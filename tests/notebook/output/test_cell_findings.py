@@ -98,14 +98,15 @@ def test_a_lost_change_gets_one_warning_if_something_would_have_seen_it(notebook
         run(notebook, "for name in ('a', 't', 'e'): globals().pop(name, None)")
 
 
-def test_a_cached_step_warns_again_also_if_only_a_later_cell_can_see_its_change(notebook):
+def test_a_cached_step_warns_again_and_names_the_line_that_now_misses_its_change(notebook):
     text = "a = load()\nn = hide(a)"
 
-    assert said(notebook, text, "--cache") == []
+    (first,) = said(notebook, text, "--cache")
     (warning,) = said(notebook, f"{text}\nm = count(a)", "--cache -o again")
 
     assert run(notebook, "again.record.steps['n'].status") == "cached"
-    assert warning.startswith("line 3 has changed a copy of 'a'")
+    assert first.startswith("line 3 has changed a copy of 'a', so the run")
+    assert warning.startswith("line 3 has changed a copy of 'a', so line 4")
     assert run(notebook, "again.record.steps['n'].printed") == ""
 
 
@@ -118,12 +119,12 @@ def test_a_method_that_changes_a_variable_of_the_notebook_names_that_variable(no
     assert warning.startswith("line 2 has changed a copy of 'sampler', so line 3")
 
 
-def test_items_that_fit_one_model_anew_get_no_warning_and_those_that_continue_get_one(notebook):
+def test_items_that_fit_one_model_anew_only_miss_the_notebook_and_those_that_continue_miss_each_other(notebook):
     run(notebook, "from sklearn.linear_model import Ridge, SGDRegressor\nridge, sgd = Ridge(), SGDRegressor()")
     run(notebook, "def score(model, how, y): return getattr(model, how)([[0], [1]], [0, y]).coef_[0]")
 
-    assert said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "") == []
-    assert "'sgd'" in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "")[0]
+    assert "'ridge', so the notebook" in said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "")[0]
+    assert "'sgd', so the other items" in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "")[0]
 
 
 @on_processes

@@ -98,6 +98,17 @@ def test_a_call_that_changes_draws_or_writes_stays_in_the_notebook(notebook):
         assert describe((found["run"]["result"], found["calls"])) == describe((expected["result"], expected["calls"]))
 
 
+def test_a_draw_that_the_code_does_not_show_follows_the_seed(notebook):
+    define(notebook, "import pandas as pd, numpy as np\nunset, pool = None, pd.Series(range(99))")
+    define(notebook, "def picked(): return int(pool.sample(1, random_state=unset).iloc[0])")
+    define(notebook, "np.random.seed(2)\nexpected = [picked(), picked()], np.random.rand()\nnp.random.seed(2)")
+
+    execute(notebook, "result = both(picked(), picked())")
+
+    assert notebook.ev("(run['result'], np.random.rand())") == notebook.ev("expected")
+    define(notebook, "np.random.seed()")
+
+
 def test_the_notebook_makes_a_call_that_fails_on_a_node_or_whose_result_cannot_be_sent(notebook):
     said = execute(notebook, f"result = both(only_at_home({os.getpid()}), fit(2)) | retries(1)")
     assert notebook.user_ns["run"]["result"] == [1, 4]
@@ -114,6 +125,7 @@ def test_they_stay_if_the_cell_does_not_wait_or_its_cluster_was_started_elsewher
     execute(notebook, "result = both(place(0), 1)", "--detach")
     assert notebook.user_ns["run"].wait()["result"] == [os.getpid(), 1]
 
-    define(notebook, "client = cluster.client()")
+    define(notebook, "from mpreg_lab import Client\nclient = Client(cluster.url)\ncluster.register(both)")
     execute(notebook, "result = both(place(0), 1)", "-c client")
     assert notebook.user_ns["run"]["result"] == [os.getpid(), 1]
+    define(notebook, "client.close()")

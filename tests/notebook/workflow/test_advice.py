@@ -69,10 +69,10 @@ def test_the_options_for_failed_items_let_the_run_succeed(shell, advice):  # noq
 def test_the_lines_for_a_nested_call_make_it_a_step(shell, advice):  # noqa: F811
     run(shell, "cluster.register(inverse)")
 
-    lines = advice("%%mpreg\na = abs(inverse(4))", r"write:\n((?:    .*\n)+)")
+    lines = advice("%%mpreg\na = abs(inverse(next(halves())))", r"write:\n((?:    .*\n)+)")
 
     ran = run(shell, f"%%mpreg\n{lines}")
-    assert (ran["a"], len(ran.record.steps)) == (0.25, 2)
+    assert (ran["a"], len(ran.record.steps)) == (1, 2)
 
 
 def test_the_remedies_for_a_name_of_a_cell_give_its_value(shell, advice):  # noqa: F811

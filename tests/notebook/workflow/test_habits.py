@@ -82,9 +82,11 @@ def test_each_entrance_names_the_remedy(shown, function, remedy):
         f"parallel_map({function}, [1])",
         f"cluster.submit({function}, 1).result()",
         f"%%mpreg_workflow --plain\nx = {function}(1)",
-        f"%%mpreg_workflow --plain\nfor n in (1, 2):\n    print({function}(n))",
     ):
         assert remedy in shown(cell), cell
+    # A loop receives its functions as arguments. If these cannot be sent, the notebook runs it.
+    in_loop = "runs in the notebook up to line 3" if function in ("command", "timed") else remedy
+    assert in_loop in shown(f"%%mpreg_workflow --plain\nfor n in (1, 2):\n    print({function}(n))")
 
 
 def test_similar_errors_get_no_remedy(shown):

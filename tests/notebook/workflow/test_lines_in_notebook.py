@@ -69,8 +69,8 @@ CELLS = [
     ("rows = store.load()\nsquares = [square(n) for n in rows]\nstore.save(squares)", [3]),
     ("squares = [square(n) for n in range(3)]\nstore.save(squares)\nprint('saved')", [2]),
     ("out = []\nfor n in range(3):\n    out.append(square(n))\nstore.save((out, n))", [3]),
-    ("rows = store.load()\nrows.sort()\ntop = square(rows[-1])\nrows.append(top)\nstore.save(rows)", [3, 4, 5]),
-    ("a = sorted([square(2)])\nb = a\nstore.save(a is b)", [2, 3]),
+    ("rows = store.load()\nrows.sort()\ntop = square(rows[-1])\nrows.append(top)\nstore.save(rows)", [4]),
+    ("a = sorted([square(2)])\nb = a\nstore.save(a is b)", [2]),
     ("factor = len(store.load())\nrows = scaled([1, 2])\nstore.save(rows)", [3]),
     ("def twice(n):\n    return 2 * n\nrows = store.load()\nn = twice(rows[0])\nstore.save(twice(n))", [5]),
     ("random.seed(len(store.load()))\nx = square(random.random())\nstore.save((x, random.random()))", None),
@@ -117,7 +117,7 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
 
     ran = notebook.user_ns["run"]
     steps = by_lines(ran.record).steps
-    assert "so the notebook runs lines 2, 5, 6 itself" in shown.stdout
+    assert "so the notebook runs lines 2, 3, 5, 6 itself" in shown.stdout
     assert "2" in [*shown.stdout.splitlines(), *(each.data["text/plain"] for each in shown.outputs)]
     assert {name: step.plan.needs for name, step in steps.items() if name != "k"} == {
         "rows": (),
@@ -129,7 +129,7 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
     assert 0 <= steps["rows"].started_s <= steps["rows"].ended_s <= steps["pid"].ended_s <= steps["k"].started_s
     assert (ran["rows"], ran["n"], ran["k"]) == ([3, 1, 2], 1, 1)
     assert ran["pid"] != os.getpid()
-    assert ran.frame().node.eq("notebook").tolist() == [True, False, False, True, True]
+    assert ran.frame().node.eq("notebook").tolist() == [True, True, False, True, True]
     assert list(Run.from_json(ran.to_json()).record.steps) == list(steps)
     assert "store.save(pid)" in ran.to_html()
     assert run(notebook, "rows") == "of the notebook"

@@ -24,9 +24,8 @@ def merged(n):
     print("merging", n)
     return heapq.merge(levels, [n])
 def place(_): return os.getpid()
-def written(mode):
-    if mode == "w":
-        with open("out.txt", "w") as file: file.write("x")
+def written(text):
+    with open("out.txt", "w") as file: file.write(text)
     return heapq.merge(levels)
 def appended():
     with open("out.txt", "a") as file: file.write("x")
@@ -60,7 +59,7 @@ CELLS = [
     "import math\nparts = []\ndef root(): return math.isqrt(n)\nn = sum(levels)\nparts.append(list(merged(n)))\n"
     "result = both(parts, root())",
     "n = sum(levels) | retries(1)\nm = list(merged(n))\nresult = both(m, n) | retries(1)",
-    "g = written('w')\nresult = list(g)",
+    "g = written('new')\nresult = list(g)",
 ]
 
 
@@ -129,7 +128,7 @@ def test_a_line_whose_argument_has_an_effect_is_finished_without_repeating_it(no
 
 def test_an_error_of_a_line_that_the_notebook_finishes_has_its_line(notebook):
     with pytest.raises(NotationError, match="ZeroDivisionError") as caught:
-        execute(notebook, "n = sum(levels)\nresult = [1 / (x - n) for x in merged(n)]")
+        execute(notebook, "n = sum(levels)\nresult = min(merged(n), key=lambda x: 1 / (x - 1))")
 
     assert caught.value.line == 3
 
@@ -169,7 +168,7 @@ def test_the_copy_of_an_open_text_file_continues_at_the_same_character(tmp_path)
     with (tmp_path / "sales.csv").open(encoding="utf-8") as source:
         source.readline()
 
-        copy = Payload.packed(Payload(source).pack()).value()
+        copy = Payload.packed(*Payload(source).pack()).value()
 
         assert copy.read() == source.read() == "125,a\n30,b\n"
 
