@@ -11,6 +11,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
+from itertools import pairwise
 from pathlib import Path, PurePosixPath
 
 from .library import psutil
@@ -91,7 +92,7 @@ def queued_s() -> float:
     try:
         file = os.open("/proc/thread-self/schedstat", os.O_RDONLY)  # `_read_text` takes several times as long.
         try:
-            return int(os.read(file, 100).split()[1]) / 1e9
+            return int(_read_whole(file).split()[1]) / 1e9
         finally:
             os.close(file)
     except (OSError, IndexError, ValueError):
@@ -104,8 +105,7 @@ def usable_memory_bytes(root: Path = Path("/")) -> int | None:
     Args:
         root: The folder that contains `proc` and `sys`.
     """
-    files = [group / name for group in _control_groups(root, "memory") for name in _MEMORY_LIMITS]
-    limits = [int(text) for file in files if (text := _read_text(file).strip()).isdecimal()]
+    limits = [limit for group in _control_groups(root, "memory") for limit in _memory_limits(group)]
     limits += _announced_memory_bytes()
     with suppress(AttributeError, ValueError, OSError):
         if sys.platform == "win32":
@@ -124,7 +124,7 @@ def free_memory_bytes(root: Path = Path("/")) -> int | None:
     elif (library := psutil()) is not None:
         found.append(library.virtual_memory().available)
     for group in _control_groups(root, "memory"):
-        limits = [int(text) for name in _MEMORY_LIMITS if (text := _read_text(group / name).strip()).isdecimal()]
+        limits = _memory_limits(group)
         # The total of a group includes cached files, which the system gives up when it must.
         kinds = ("anon", "shmem") if (group / "memory.max").exists() else ("total_rss", "total_shmem")
         if limits:
@@ -133,11 +133,19 @@ def free_memory_bytes(root: Path = Path("/")) -> int | None:
 
 
 def _number_after(word: str, path: Path) -> int | None:
-    words = _read_text(path).split()
-    return int(words[words.index(word) + 1]) if word in words else None
+    return _number_in(_read_text(path), word)
 
 
-_MEMORY_LIMITS = ("memory.max", "memory.high", "memory.limit_in_bytes")
+def _number_in(text: str, word: str) -> int | None:
+    """Return the number that follows a word. None: there is no such number."""
+    return next((int(then) for each, then in pairwise(text.split()) if each == word and then.isdecimal()), None)
+
+
+def _memory_limits(group: Path) -> list[int]:
+    """Return the limits of a control group. Version 1 also shows the lowest of its parents, which may be hidden."""
+    texts = [_read_text(group / name).strip() for name in ("memory.max", "memory.high", "memory.limit_in_bytes")]
+    of_parents = _number_after("hierarchical_memory_limit", group / "memory.stat")
+    return [int(text) for text in texts if text.isdecimal()] + ([of_parents] if of_parents else [])
 
 
 def private_bytes() -> int | None:
@@ -145,8 +153,10 @@ def private_bytes() -> int | None:
 
     Windows and macOS do not tell these apart quickly, so the result can include some of them.
     """
-    if sys.platform == "linux" and (fields := _read_text(Path("/proc/self/statm")).split()):
-        return (int(fields[1]) - int(fields[2])) * mmap.PAGESIZE
+    if sys.platform == "linux":
+        with suppress(IndexError, ValueError):
+            fields = _read_text(Path("/proc/self/statm")).split()
+            return (int(fields[1]) - int(fields[2])) * mmap.PAGESIZE
     if (library := psutil()) is not None:
         with suppress(library.Error, OSError):
             found = library.Process().memory_info()
@@ -159,7 +169,8 @@ class PeakMemory:
     """Measures the largest size of this process. Only Linux can begin such a measurement again."""
 
     def __init__(self) -> None:
-        self._size_bytes = 0
+        self._size_bytes: int | None = None
+        """The size at the time of `begin`. None: it is unknown."""
         self._faults = 0
         self._files: tuple[int, ...] = ()
         """They stay open, because opening them takes longer than reading them."""
@@ -172,8 +183,11 @@ class PeakMemory:
         """Measure from now on."""
         if sys.platform == "linux" and self._files:
             clear, size, _ = self._files
-            os.write(clear, b"5")  # Resets the maximum size to the current one.
-            self._size_bytes = int(os.pread(size, 100, 0).split()[1]) * mmap.PAGESIZE
+            try:
+                os.write(clear, b"5")  # Resets the maximum size to the current one.
+                self._size_bytes = int(_read_whole(size).split()[1]) * mmap.PAGESIZE
+            except (OSError, IndexError, ValueError):  # A sandbox can offer the files, but refuse or empty them.
+                self._size_bytes = None
             self._faults = _page_faults()
 
     def may_have_grown_by(self, size_bytes: int) -> bool:
@@ -182,12 +196,24 @@ class PeakMemory:
 
     def growth_bytes(self) -> int | None:
         """Return by how much the largest size since `begin` exceeds the size at that time. None if that is unknown."""
-        if sys.platform == "linux" and self._files:
+        if sys.platform == "linux" and self._size_bytes is not None:
             if _page_faults() == self._faults:  # A process only grows by them, and its status takes long to read.
                 return 0
-            most_kb = os.pread(self._files[2], 4096, 0).partition(b"VmHWM:")[2].split(maxsplit=1)[0]
-            return max(0, int(most_kb) * 1024 - self._size_bytes)
+            with suppress(OSError, IndexError, ValueError):
+                most_kb = _read_whole(self._files[2]).partition(b"\nVmHWM:")[2].split(maxsplit=1)[0]
+                return max(0, int(most_kb) * 1024 - self._size_bytes)
         return None
+
+
+def _read_whole(descriptor: int) -> bytes:
+    """Read an open file of `/proc` that has one record. A status lists all groups of the user, so it can be long."""
+    if sys.platform != "linux":
+        return b""
+    size_bytes = mmap.PAGESIZE
+    # From the start each time, because the parts of two readings need not fit together.
+    while len(content := os.pread(descriptor, size_bytes, 0)) == size_bytes:
+        size_bytes *= 4
+    return content
 
 
 def _page_faults() -> int:

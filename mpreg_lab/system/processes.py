@@ -67,8 +67,8 @@ def _from_proc(pid: int) -> Activity | None:
     except OSError:
         return None
     # The second field is the program name in brackets, which can contain any character.
-    fields = text[text.rindex(")") + 2 :].split()
-    if fields[0] in _ENDED:
+    fields = text.rpartition(")")[2].split()
+    if len(fields) < 20 or fields[0] in _ENDED:
         return None
     return Activity(_STATES.get(fields[0], "idle"), int(fields[19]), int(fields[11]) + int(fields[12]))
 
@@ -197,7 +197,10 @@ def request_dump(pid: int) -> None:
 def open_sockets() -> dict[str, str]:
     """Return descriptions of the network sockets of this process by their identity. Empty except on Linux."""
     found = {}
-    for entry in Path("/proc/self/fd").iterdir() if sys.platform == "linux" else ():
+    entries: list[Path] = []
+    with suppress(OSError):
+        entries += Path("/proc/self/fd").iterdir() if sys.platform == "linux" else ()
+    for entry in entries:
         with suppress(OSError):  # It was closed in the meantime.
             identity = str(entry.readlink())
             if identity.startswith("socket:"):
