@@ -121,10 +121,14 @@ async def _end_task(task: asyncio.Future[Any]) -> None:
         await asyncio.wait((task,), timeout=_PATIENCE_S)
         if not task.done():
             raise ClusterError(f"{task!r} was cancelled and has not ended after {_PATIENCE_S:g} s")
-    # asyncio records whether an exception was retrieved. Exceptions that the test expected are not reported again.
-    unseen = getattr(task, "_log_traceback", True)
-    if not task.cancelled() and (error := task.exception()) is not None and unseen:
+    if (error := unseen_error(task)) is not None:
         raise error
+
+
+def unseen_error(task: asyncio.Future[Any]) -> BaseException | None:
+    """Return the exception of a task that has died, unless it was retrieved before, as by a test that expects it."""
+    is_unseen = getattr(task, "_log_traceback", True)  # asyncio records that.
+    return task.exception() if is_unseen and task.done() and not task.cancelled() else None
 
 
 async def _end_other(thing: Any) -> None:

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import inspect
 import secrets
+import traceback
 import warnings
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import ExitStack, nullcontext, suppress
@@ -67,12 +68,12 @@ def pytest_itemcollected(item: Any) -> None:
     """Let nbval ignore progress, messages and the division of cells into steps, in notebooks that use them."""
     if not hasattr(item.parent, "sanitize_patterns") or not hasattr(item, "compare_outputs"):
         return
-    from .plain_cells import is_plain, uses_package
+    from .plain_cells import has_cell_magic, is_plain, uses_package
     from .saved_outputs import PATTERNS, CellComparison
 
     source, patterns = item.cell.source, item.parent.sanitize_patterns
     # A cell without the magic may show the run of another one.
-    cells = [item.cell] if "%%mpreg" in source else item.parent.nb.cells
+    cells = [item.cell] if has_cell_magic(source) else item.parent.nb.cells
     if not uses_package(cells):
         for pattern in PATTERNS:  # nbval reads the notebook after `pytest_collectstart`, and the user's file later.
             patterns.pop(pattern, None)
@@ -111,6 +112,8 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
     except BaseException as error:
         if place := watch.awaited:
             error.add_note(f"the test awaits at {place}")
+        if _context in item.stash:
+            _note_dead_tasks(item.stash[_context], error)
         raise
     finally:
         if isinstance(item, pytest.Function):
@@ -265,6 +268,15 @@ def virtual_clock() -> VirtualClock:
 
 
 # --- helpers --------------------------------------------------------------------------------------------------------
+
+
+def _note_dead_tasks(context: AsyncTestContext, error: BaseException) -> None:
+    """Add the errors of tasks to that of a test. A timeout ends it from outside, so its context is still open."""
+    from .context import unseen_error
+
+    for task in context.tasks:
+        if (problem := unseen_error(task)) is not None:
+            error.add_note(f"a task of the test has died:\n{''.join(traceback.format_exception(problem)).rstrip()}")
 
 
 def _cluster(start: Callable[..., Server], count: int) -> list[Server]:

@@ -319,13 +319,19 @@ async def never():
     await asyncio.Event().wait()
 
 @pytest.mark.timeout(5, func_only=True)
-async def test_stuck(single_server):
+async def test_stuck(single_server, test_context):
+    test_context.spawn(fail("unnoticed"))
+    with pytest.raises(KeyError):
+        await test_context.spawn(fail("expected"))
     await never()
+
+async def fail(word):
+    raise KeyError(word.upper())
 """
 
 
 @pytest.mark.slow
-def test_after_a_timeout_the_report_shows_where_the_test_waits(tmp_path: Path):
+def test_after_a_timeout_the_report_shows_where_the_test_waits_and_which_task_has_died(tmp_path: Path):
     head = "[pytest]\nasyncio_mode = auto\nasyncio_default_fixture_loop_scope = function\n"
     (tmp_path / "pytest.ini").write_text(head)
     (tmp_path / "test_it.py").write_text(STUCK)
@@ -335,3 +341,4 @@ def test_after_a_timeout_the_report_shows_where_the_test_waits(tmp_path: Path):
     assert outcome.counts == {"failed": 1}, outcome.text
     assert "Timeout (>5.0s)" in outcome.text
     assert f"the test awaits at {tmp_path / 'test_it.py'}:6, in never" in outcome.text
+    assert ("KeyError: 'UNNOTICED'" in outcome.text, "KeyError: 'EXPECTED'" in outcome.text) == (True, False)

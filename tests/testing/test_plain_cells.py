@@ -42,6 +42,28 @@ def test_a_notebook_without_the_package_gets_no_rule():
     assert collected(LOAD, "1").parent.sanitize_patterns
 
 
+def test_only_magics_and_imports_of_the_package_turn_the_rules_on():
+    mentions = [
+        "impregnated = wood.dropna()",
+        "# Try %%mpreg_workflow after `import mpreg_lab`",
+        "print('%%mpreg_workflow is a magic of mpreg_lab')",
+        "table = read_csv('mpreg.csv')\nshare = total %mpreg_count * 2",
+        "from mpreg_labels import names",
+    ]
+    uses = [
+        "%%mpreg_workflow --assign\nx = f()",
+        "%%time\n%%mpreg_parallel\nx = f()",
+        "cluster = %mpreg start 2",
+        "import os\n%reload_ext mpreg_lab",
+        "import os, mpreg_lab as lab",
+        "try:\n    from mpreg_lab.examples import load\nexcept ImportError:\n    pass",
+        "get_ipython().run_line_magic('load_ext', 'mpreg_lab')",
+        "!mpreg-lab demo",
+    ]
+
+    assert [each for each in (*mentions, *uses) if collected(each).compare_outputs is not equal] == uses
+
+
 @pytest.mark.parametrize(
     ("new", "saved"),
     [
