@@ -12,7 +12,7 @@ from __future__ import annotations
 import ast
 import math
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import FunctionType
 from typing import Any, NamedTuple
 
@@ -35,6 +35,7 @@ _NO_POSITIONS = (
     *("sorted", "remove", "discard", "subgraph", "difference"),
 )
 """These see the order of a set, but their results have no position for each member."""
+_SHOW = ("print", "pprint", "display", "debug", "info", "warning", "error")
 _KEEP_POSITIONS = ("append", "appendleft", "extend", "insert", "write", "writerow")
 _APPLIES = ("apply", "map", "agg", "aggregate", "transform")
 _SET_OPERATORS = (ast.BitOr, ast.BitAnd, ast.BitXor, ast.Sub)
@@ -55,12 +56,19 @@ class OrderedUse(NamedTuple):
         origins: The sets that it can be.
         has_positions: Whether the code makes a sequence, which other code can pair with the members of the set.
         function: The name of the function that has it. Empty: it is in the statements.
+        is_only_shown: Whether that sequence is only printed, or joined into a text that has the members themselves.
     """
 
     node: ast.expr
     origins: frozenset[Origin]
     has_positions: bool
     function: str
+    is_only_shown: bool = False
+
+    @property
+    def can_mispair(self) -> bool:
+        """Whether another order can give results to the wrong members."""
+        return self.has_positions and not self.is_only_shown
 
 
 class SetFlow:
@@ -121,16 +129,29 @@ class SetFlow:
                 self._propagate()
             self._uses = []
             records = {name_of(node.func) for node in self._nodes if isinstance(node, ast.Call) and self._fields(node)}
-            for node, has_positions in ordered_expressions(self._nodes, {*self._definitions, *records}):
+            counters = self._aliases_of(len)
+            shown = set(_only_shown(self._nodes, {*_SHOW, *counters, *self._aliases_of(print)} - {*self._definitions}))
+            followed = {*self._definitions, *records, *counters}
+            for node, has_positions in ordered_expressions(self._nodes, followed):
                 if origins := frozenset(origin for origin, depth in self.sets_of(node) if depth == 0):
                     function = getattr(self._owners[node], "name", "<lambda>") if node in self._owners else ""
-                    self._uses.append(OrderedUse(node, origins, has_positions, function))
+                    self._uses.append(OrderedUse(node, origins, has_positions, function, node in shown))
         return self._uses
 
     def returned_by(self, function: FunctionType) -> set[Origin]:
         """Return the sets in the results of a function. Call `uses` first."""
         definition = _definition(function)
         return {origin for origin, _ in self._sets[definition, _RESULT]} if definition else set()
+
+    def _aliases_of(self, builtin: Callable[..., Any]) -> set[str]:
+        """Return the other names by which the code calls a built-in function, as after `count = len`."""
+        called = {node.func.id for node in self._nodes if isinstance(node, ast.Call) and type(node.func) is ast.Name}
+        found = {name for name in called if self._namespace.get(name) is builtin}
+        for node in self._nodes:
+            match node:
+                case ast.Assign([ast.Name(name)], ast.Name(value)) if value == builtin.__name__:
+                    found.add(name)
+        return found - {builtin.__name__}
 
     def _note(self, scope: object, name: str, sets: Iterable[tuple[Origin, int]]) -> None:
         if new := {each for each in sets if 0 <= each[1] <= DEEPEST} - self._sets[scope, name]:
@@ -348,6 +369,48 @@ def ordered_expressions(nodes: Iterable[ast.AST], followed: Collection[str] = ()
                 has_positions = name_of(function) not in _NO_POSITIONS and node not in keyed
                 keyed.update(() if has_positions else sequences)
                 yield from ((argument, has_positions) for argument in arguments)
+
+
+def _only_shown(nodes: Iterable[ast.AST], printers: Collection[str]) -> Iterator[ast.AST]:
+    """Yield the expressions whose members are only printed or joined, as in `", ".join(map(str, missing))`."""
+    for node in nodes:
+        match node:
+            case ast.Call(function, arguments) if name_of(function) in printers:
+                yield from (source for argument in arguments for source in _sources_of_members(argument))
+            case ast.Call(ast.Attribute(attr="join"), [value]) | ast.FormattedValue(value):
+                yield from _sources_of_members(value)
+
+
+def _sources_of_members(sequence: ast.expr) -> Iterator[ast.expr]:
+    """Yield an expression, and those whose members it lists. `row[name] for name in names` lists other values."""
+    yield sequence
+    match sequence:
+        case ast.Starred(inner) | ast.List([ast.Starred(inner)]) | ast.Call(ast.Name("list" | "tuple"), [inner]):
+            yield from _sources_of_members(inner)
+        case ast.Call(ast.Name("map"), [ast.Name("str" | "repr") | ast.Attribute(ast.Name("str")), inner]):
+            yield from _sources_of_members(inner)
+        case ast.Call(ast.Name("enumerate"), [inner, *_]) | ast.Subscript(inner, ast.Slice()):
+            yield from _sources_of_members(inner)
+        case ast.GeneratorExp(item, levels) | ast.ListComp(item, levels):
+            for level in levels:
+                if _has_text_of(item, {node.id for node in ast.walk(level.target) if isinstance(node, ast.Name)}):
+                    yield from _sources_of_members(level.iter)
+
+
+def _has_text_of(item: ast.expr, names: Collection[str]) -> bool:
+    """Whether an expression shows one of some variables itself, as `f"{name}: {sizes[name]}"` does."""
+    match item:
+        case ast.Name(name):
+            return name in names
+        case ast.FormattedValue(inner) | ast.Attribute(inner) | ast.Call(ast.Name("str" | "repr"), [inner]):
+            return _has_text_of(inner, names)
+        case ast.JoinedStr(parts) | ast.Tuple(parts) | ast.Call(ast.Attribute(ast.Constant(), "format"), parts):
+            return any(_has_text_of(part, names) for part in parts)
+        case ast.Call(ast.Attribute(owner)):
+            return _has_text_of(owner, names)
+        case ast.BinOp(left, ast.Add() | ast.Mod(), right):
+            return _has_text_of(left, names) or _has_text_of(right, names)
+    return False
 
 
 def _without_positions(function: ast.FunctionDef) -> Iterator[ast.AST]:

@@ -93,7 +93,7 @@ class SetOrders:
             yield from (node for each in group for node in free_names(each.node) if node.id == name)
 
     def _warn(self, flow: SetFlow, lines: Sequence[Line]) -> None:
-        uses = [use for use in flow.uses() if use.has_positions]
+        uses = [use for use in flow.uses() if use.can_mispair]
         repeats = Counter(ast.dump(use.node) for use in uses if not use.function and not isinstance(use.node, ast.Name))
         kept = self._kept(flow)
         in_notebook = [part for line in lines for part in _evaluated_here(line)]

@@ -75,7 +75,7 @@ def _warnings(function: Any, entry: FunctionType, given: _Given, examples: list[
     parameters = _free_parameters(layers, entry)
     for slot, sets in given:
         flow.add_argument(entry, parameters.get(slot, str(slot)), sets)
-    uses = [use for use in flow.uses() if use.has_positions]
+    uses = [use for use in flow.uses() if use.can_mispair]
     returned = flow.returned_by(entry) if is_apart else set()
     crossing = [use for use in uses if any(isinstance(each, str) or each in returned for each in use.origins)]
     return list(dict.fromkeys(map(warning_of, crossing)))

@@ -76,6 +76,11 @@ def reachable(graph):
                 seen.add(other)
                 todo.append(other)
     return len(seen)
+size_of, show = len, print
+def measured(members):
+    amount = len
+    return size_of(members) + amount(members)
+def as_text(members): return " ".join(map(str, members))
 def look_up(basket, baskets): return basket in baskets, sum(len(each) for each in baskets)
 def tag(tags): return len(operator.iadd(tags, ["vip"]))
 def customers(n=3): return pd.DataFrame({"spent": range(n), "tags": [[k] for k in range(n)]})
@@ -183,6 +188,8 @@ def test_a_loop_over_a_set_stays_parallel(notebook):
             "line 3",
         ),
         (WORKFLOW + "made, totals = with_members(0)", "revenues() uses"),
+        (WORKFLOW + "made = load()\nrow = ','.join(str(revenue(s)) for s in made)", "line 3 uses"),
+        (WORKFLOW + "made = load()\nrows = [f'{s}' for s in made]\ntext = ' '.join(rows)", "line 3 uses"),
         ("mpreg_lab.parallel_map(of_global, range(3));", "of_global() uses"),
         ("list(cluster.map(revenues, [[], shops]));", "revenues() uses"),
         ("list(cluster.map(of_row, [{'shops': shops}]));", "revenues() uses"),
@@ -228,6 +235,20 @@ def test_any_other_use_of_the_order_of_a_copy_gets_one_warning(notebook, cell, s
 )
 def test_code_that_tests_counts_or_sorts_gets_no_warning(notebook, cell):
     assert said(notebook, cell) == []
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        WORKFLOW + "made = load()\nprint('all:', ', '.join(made))\nprint(*made, sep=' ')\nshow(made, list(made))",
+        WORKFLOW + "made = load()\ntext = '; '.join(f'{s}: {revenue(s)}' for s in made) + f'{list(made)[:3]}'",
+        WORKFLOW + "made = load()\ntext = ' '.join([s.upper() for s in made]) + as_text(made)",
+        WORKFLOW + "made = load()\nn = measured(made) + size_of(list(made)) + measured(chains['north'])",
+        "list(cluster.map(measured, [shops])), cluster.submit(as_text, shops).result();",
+    ],
+)
+def test_printing_joining_or_counting_a_set_gets_no_warning(notebook, cell):
+    assert [line for line in said(notebook, cell) if "set" in line] == []
 
 
 def test_a_parallel_loop_keeps_the_order_of_the_sets_that_it_returns(notebook):
