@@ -172,6 +172,16 @@ def test_a_loop_that_ends_soon_only_gets_its_reason(notebook, assume, monkeypatc
     assert ("seeded generator" in said, "--seed" in said) == (True, has_remedy)
 
 
+def test_a_loop_that_reads_a_slider_gets_its_remedy_although_it_ends_soon(notebook, assume, monkeypatch):
+    assume("loops are slow")
+    monkeypatch.setattr(loop, "WORTH_ADVICE_S", 3600)
+
+    for cell in ("found = [slow(slider.value) for _ in 'abc']", OVER):
+        said = run(notebook, f"{SLIDER}\ndef f(i): return slow(i * slider.value)", cell).said
+
+        assert "Read the values of 'slider' before the loop" in said, cell
+
+
 @pytest.mark.parametrize(("iteration_s", "remedies"), [(0.9, 0), (1.1, 1)])
 def test_loops_that_return_to_the_notebook_share_one_remedy_if_they_are_long(
     notebook, monkeypatch, assume, iteration_s, remedies

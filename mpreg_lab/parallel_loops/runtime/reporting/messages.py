@@ -54,11 +54,16 @@ def _remedies(reason: Reason) -> list[str]:
         return [f"If any order will do, write sorted({reason.variable}) where the order is used"]
     if "cannot be checked" in reason.text:
         return [_REMEDIES[Cause.CHECK]]
-    if "cannot be" in reason.text:  # A new widget, file or iterator would not have the state of this one.
+    if _is_unsendable(reason):  # A new widget, file or iterator would not have the state of this one.
         return [f"Read the values of {reason.variable!r} before the loop, or open a connection where it is used"]
     if reason.text == f"changes {reason.variable!r}":  # The check has found that, and the text does not show it.
         return ["If that change does not affect the results, as when a tokenizer or a model is used, add --independent"]
     return []
+
+
+def _is_unsendable(reason: Reason) -> bool:
+    """Whether a loop uses an object such as a slider. The reason alone does not suggest that its value would do."""
+    return reason.cause is Cause.VARIABLE and "cannot be" in reason.text and "cannot be checked" not in reason.text
 
 
 def say_in_order(line: int, reason: Reason, options: CellOptions, *, is_long: bool) -> None:
@@ -72,7 +77,7 @@ def say_in_order(line: int, reason: Reason, options: CellOptions, *, is_long: bo
     text = f"line {line}: the loop runs in order{without}, because {cause_of(line, reason)}"
     if flags:  # A rate that does not hold is more than a matter of speed.
         _say(text, _place_of(line), _if_first(_remedy_at(line, reason, options)))
-    elif is_long:
+    elif is_long or _is_unsendable(reason):
         _say(text, _place_of(line), _remedy_at(line, reason, options), is_advice=True)
     else:
         _say(text, is_advice=True)
@@ -89,7 +94,7 @@ def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, *, 
         f"line {line}: {rest} runs in order, because {cause_of(line, reason)}",
         repeated,
         _place_of(line),
-        _if_first(_remedy_at(line, reason, options)) if is_long else "",
+        _if_first(_remedy_at(line, reason, options)) if is_long or _is_unsendable(reason) else "",
     )
 
 
