@@ -7,13 +7,14 @@ each later run reports the variable again.
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from itertools import pairwise
 from types import FunctionType
 from typing import Any
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.values.comparing.fingerprint import fingerprint, only_references
 from mpreg_lab.values.comparing.parts import Parts, parts_of
-from mpreg_lab.values.inspection.bytecode import instructions, mentions, with_inner
+from mpreg_lab.values.inspection.bytecode import Instruction, instructions, mentions, with_inner
 from mpreg_lab.values.inspection.libraries import module_with
 from mpreg_lab.workflow.steps.wrappers import user_function
 
@@ -39,17 +40,25 @@ def with_earlier_changes(called: Any, names: Collection[str], before: Parts | No
 
 
 def _is_filled_on_first_use(name: str, before: Parts | None) -> bool:
-    """Whether a variable had no value, and the function that assigns it also reads it, as in `if model is None`."""
+    """Whether a variable had no value, and the code asks for that before it assigns one, as in `if model is None`."""
     if before is None or any(part.name == name and part.value is not None for part in before.found):
         return False
     variable = name.rpartition(".")[2]
     codes = [each.__code__ for each in before.references if type(each) is FunctionType]
-    setters = [inner for code in codes if variable in mentions(code).names for inner in with_inner(code)]
-    for code in setters:
-        uses = {each.opname.partition("_")[0] for each in instructions(code) if each.argval == variable}
-        if {"LOAD", "STORE"} <= uses:
+    users = [instructions(inner) for code in codes if variable in mentions(code).names for inner in with_inner(code)]
+    is_tested = any(_tests(each, variable) for each in users)
+    for found in users:
+        uses = [each.opname.partition("_")[0] for each in found if each.argval == variable]
+        # After `rates = load()`, a use of `rates` does not keep the next call from assigning it again.
+        if {"LOAD", "STORE"} <= set(uses) and (uses[0] == "LOAD" or is_tested):
             return True
     return False
+
+
+def _tests(found: list[Instruction], variable: str) -> bool:
+    """Whether some instructions branch on a variable."""
+    following = [then.opname for each, then in pairwise(found) if each.argval == variable and "LOAD" in each.opname]
+    return any(name.startswith(("POP_JUMP", "TO_BOOL")) for name in following)
 
 
 def restore_variables(function: Any, values: Mapping[str, Any]) -> None:

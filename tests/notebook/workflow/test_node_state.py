@@ -121,6 +121,26 @@ def test_no_warning_is_repeated_for_a_loaded_model_or_a_variable_that_is_set_bac
     assert "has changed" not in run(notebook, WORKFLOW + "found = predict([])")[1]
 
 
+@pytest.mark.parametrize("flags", ["", " --cache"])
+def test_each_run_warns_of_a_variable_that_a_function_assigns_and_then_reads(notebook, flags):
+    notebook.begin("def refresh():\n    global table\n    table = np.arange(3)\n    return len(table)")
+
+    for number in range(3):
+        run(notebook, "table = None")
+
+        assert "'table'" in run(notebook, f"%%mpreg_workflow --assign{flags}\nfound = refresh()")[1], number
+
+
+def test_no_warning_is_repeated_for_a_loader_whose_caller_tests_the_variable(notebook):
+    loader = "def load():\n    global model\n    model = 2\n    return model"
+    notebook.begin(f"model = None\n{loader}\ndef predict():\n    return load() if model is None else model")
+    run(notebook, WORKFLOW + "found = predict()")
+
+    found, said = run(notebook, WORKFLOW + "found = predict()")
+
+    assert (found, "has changed" in said) == (2, False)
+
+
 # --- seeds ---
 
 SEEDING = """
