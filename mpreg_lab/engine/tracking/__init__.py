@@ -8,6 +8,7 @@ follows libraries that open files in native code (`native.py`, `duckdb.py`). Its
 of the files, `states.py` and `appends.py` compare them with the file system, and `digests.py` avoids reading a file
 twice. `memoized.py` and `kept.py` add the files behind values that earlier calls have left in memory. `companions.py`
 knows formats of several files, `remote.py` checks URLs, and `unseen.py` and `services.py` find what is not tracked.
+`path_tests.py` reads what a call would have done if a missing path had existed.
 `relative_paths.py` refuses paths that would mean other files than the program's.
 """
 

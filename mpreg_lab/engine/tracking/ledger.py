@@ -26,6 +26,7 @@ from .appends import appended_state, begin_append, is_export_of_statement, note_
 from .companions import companions_of
 from .digests import databases, is_output, known_digest, note_output, stamp_of
 from .observer import Observer
+from .path_tests import PathTests
 from .remote import FAILED, can_check_urls
 from .states import (
     FILE,
@@ -66,8 +67,7 @@ class Ledger(Observer):
 
     Attributes:
         native_readers: The libraries with which the call opens files unseen. They are marked unless it names a file.
-        may_begin_logs: Whether its code appends, and removes nothing. A test of a file that it then writes only decides
-            about the header. If that test counted, the first item of a batch would append again.
+        path_tests: What its code would have done with the paths that it creates, if they had existed.
         memoized: Receives the inputs that are added while one of these functions is running. None: at any time.
     """
 
@@ -78,12 +78,13 @@ class Ledger(Observer):
         self._writer, self._earlier_outputs, self._run = writer, outputs, run
         self._declared: dict[str, str] = {}  # the declared paths, and what stands for them
         self.native_readers: list[str] = []
-        self.may_begin_logs = False
+        self.path_tests = PathTests()
         self.memoized: dict[CodeType | None, list[Inputs]] = {}
         self._inputs: Inputs = {}
         self._named: dict[str, FileState] = {}  # files that the call may read or write unseen
         self._certain: set[str] = set()  # those that it does
         self._probed: set[str] = set()  # paths whose existence only libraries have tested
+        self._beyond_headers: set[str] = set()  # paths whose existence decides more than a header
         self._containers: list[Collection[str]] = []
         self._broad: dict[str, bool] = {}  # texts that can be folders or patterns, and whether they count in any case
         self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
@@ -140,6 +141,10 @@ class Ledger(Observer):
     def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
         if (name := self._name(path, own=own)) is None or (name in self._changed and aspect != "names"):
             return ()
+        if own and (tests := self.path_tests.beyond_headers):
+            callers = [(frame.f_code, line) for frame, line in traceback.walk_stack(sys._getframe())]
+            if not tests.isdisjoint(callers):
+                self._beyond_headers.add(name)
         if aspect == "kind" and own:
             self._probed.discard(name)
         elif aspect == "kind" and (name, aspect) not in self._inputs:
@@ -320,6 +325,7 @@ class Ledger(Observer):
             self._settle_broad()
             self._settle_named()
             self._settle_logs()
+            self._settle_resets()
             if self.native_readers and self._used_files() == seen:
                 self.untracked[f"the files that {' or '.join(self.native_readers)} opens"] = None
             for text, path in self._declared.items():
@@ -424,15 +430,30 @@ class Ledger(Observer):
                 self._note_disturbed(name, remedy)
 
     def _settle_logs(self) -> None:
-        """Take `if not exists(path): write(header)` for a part of the append that follows it."""
-        for name, effect in self._changed.copy().items() if self.may_begin_logs else ():
-            is_begun = name in self._created and (name, "kind") in self._inputs and name not in self._probed
+        """Take `if not exists(path): write(header)` for a part of the append that follows it.
+
+        If that test counted, the first item of a batch would append again.
+        """
+        for name, effect in self._changed.copy().items() if self.path_tests.may_begin_logs else ():
+            was_empty = name in self._created or self._starts.get(name) == 0
+            if was_empty and name in self._beyond_headers:
+                continue
+            is_begun = name in self._created and self._was_tested(name)
             if effect is Effect.REPLACED and is_begun and not self._rereads:
                 self._changed[name] = Effect.APPENDED
                 self._starts[name] = 0
             if self._changed[name] is Effect.APPENDED:
                 for aspect in ("kind", "size", "time"):
                     self._inputs.pop((name, aspect), None)
+
+    def _settle_resets(self) -> None:
+        """Take `if exists(folder): rmtree(folder)` for a removal, also if the call has found no folder."""
+        for name in self._created.copy() if self.path_tests.may_reset_folders else ():
+            if (self._was_tested(name) or self.path_tests.tries_to_create) and os.path.isdir(self._place(name)):
+                self._removed.add(name)
+
+    def _was_tested(self, name: str) -> bool:
+        return (name, "kind") in self._inputs and name not in self._probed
 
     def _is_input(self, state: FileState) -> bool:
         if state.aspect != "kind":

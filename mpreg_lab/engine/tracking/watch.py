@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import os
-import re
 import sys
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
@@ -13,11 +12,11 @@ from types import CodeType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakKeyDictionary
 
-from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.support.patches import Patches
 from mpreg_lab.system.paths import NATIVE_TESTS
-from mpreg_lab.values.comparing.library_names import Use, library_names
+from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -28,12 +27,11 @@ from .memoized import Memoized
 from .named import Named
 from .network_errors import stop_watching_requests, watch_requests
 from .observer import Observer
+from .path_tests import PathTests, path_tests_in
 from .services import Reach, ServiceWatch, reach_of
 from .unseen import native_readers, unseen_inputs
 
 _OBSERVED_IN_PYTHON = sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}
-_APPENDING_MODES = frozenset(("a", "ab", "at", "a+"))
-_REMOVING = re.compile(r"(os|posix|nt)\.(remove|rename|replace)|shutil\.move")
 patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
 
 
@@ -57,8 +55,7 @@ class _OfCode:
     """
 
     def __init__(self, parts: Parts) -> None:
-        functions = [each for each in parts.references if type(each) is FunctionType]
-        codes = [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
+        codes = _own_code(parts)
         values = [part.value for part in parts.found if not isinstance(part.value, (CodeType, ModuleType))]
         everything = (*map(Named, values), *map(_named_by, codes))
         self.can_read_unseen = _can_read_unseen(parts, codes)
@@ -67,7 +64,7 @@ class _OfCode:
         self.words = [text for each in everything for text in each.words]
         self.uses = library_names(parts)
         self.unseen = unseen_inputs(self.uses, self.words)
-        self.may_begin_logs = _appends_and_removes_nothing(codes, self.uses)
+        self.path_tests = path_tests_in(codes, self.uses)
         self.reach = reach_of(parts, self.uses)
         self.native_readers = native_readers(self.uses) + duckdb.bypasses(parts)
 
@@ -129,7 +126,7 @@ class FileWatch:
         if words := [text for each in self._arguments for text in each.words]:
             unseen = unseen_inputs(of_code.uses, words + of_code.words)
         ledger.untracked.update(dict.fromkeys(unseen))
-        ledger.may_begin_logs = of_code.may_begin_logs
+        ledger.path_tests = of_code.path_tests
         self._services = ServiceWatch(of_code.reach)
         self._services.look()
         if not self._declared:
@@ -204,11 +201,14 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
     return duckdb.may_be_bypassed(parts)
 
 
-def _appends_and_removes_nothing(codes: list[CodeType], uses: Iterable[Use]) -> bool:
-    if all(_APPENDING_MODES.isdisjoint(mentions(code).texts) for code in codes):
-        return False
-    has_removal = any(conventions.removes_files(name) for code in codes for name in mentions(code).names)
-    return not has_removal and not any(_REMOVING.fullmatch(use.name) for use in uses)
+def _own_code(parts: Parts) -> list[CodeType]:
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    return [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
+
+
+def path_tests_of(parts: Parts) -> PathTests:
+    """Return what the tests of paths in a call can decide."""
+    return path_tests_in(_own_code(parts), library_names(parts))
 
 
 def _is_observed(package: str) -> bool:

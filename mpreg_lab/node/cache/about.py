@@ -9,7 +9,7 @@ import msgspec
 from mpreg_lab.protocol.file_states import FileState
 
 
-class About(msgspec.Struct, frozen=True, tag="result 5"):
+class About(msgspec.Struct, frozen=True, tag="result 7"):
     """JSON in a further part after the buffers of a result. Formats that are not known count as missing.
 
     Attributes:
@@ -44,7 +44,7 @@ class About(msgspec.Struct, frozen=True, tag="result 5"):
         return found
 
 
-class AboutWithOutput(About, frozen=True, kw_only=True, tag="result 6"):
+class AboutWithOutput(About, frozen=True, kw_only=True, tag="result 8"):
     """What is cached with the result of a line. Loops keep no output, because their hits are quiet.
 
     Attributes:
@@ -68,11 +68,19 @@ class _Result3(About, frozen=True, tag="result 3"): ...
 class _Result4(AboutWithOutput, frozen=True, kw_only=True, tag="result 4"): ...
 
 
+class _Result5(About, frozen=True, tag="result 5"): ...
+
+
+class _Result6(AboutWithOutput, frozen=True, kw_only=True, tag="result 6"): ...
+
+
 UP_TO_1_2 = (_Result1, _Result2)
 """Their files can lack those that libraries have opened, and the paths at which a removal has found nothing."""
 UP_TO_1_3 = (*UP_TO_1_2, _Result3, _Result4)
 """Of an appended file and of an emptied folder, they have noted only that it exists."""
+UP_TO_1_4 = (*UP_TO_1_3, _Result5, _Result6)
+"""They can lack a test that has found a path missing, if the call has then created that path."""
 
 _DECODER: msgspec.json.Decoder[About] = msgspec.json.Decoder(
-    About | AboutWithOutput | _Result1 | _Result2 | _Result3 | _Result4
+    About | AboutWithOutput | _Result1 | _Result2 | _Result3 | _Result4 | _Result5 | _Result6
 )

@@ -12,6 +12,7 @@ from typing import Any
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.tracking.appends import note_start, was_rewritten
 from mpreg_lab.engine.tracking.states import FILE, FOLDER, status_of
+from mpreg_lab.engine.tracking.watch import path_tests_of
 from mpreg_lab.protocol.file_states import unescaped
 from mpreg_lab.protocol.messages import Call
 from mpreg_lab.system import files
@@ -23,7 +24,7 @@ from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, layers_of, name_of, user_function
 
-from .about import UP_TO_1_2, About
+from .about import UP_TO_1_2, UP_TO_1_3, About
 from .library_files import may_use_other_files
 from .unnoted_removals import may_have_missed_removal, names_removal
 
@@ -39,7 +40,9 @@ def may_be_wrong(
     parts: Parts,
     batch: LoopBatch | None,
 ) -> bool:
-    """Whether a result of 1.3.0 or earlier must be computed again, although the files that it lists are unchanged."""
+    """Whether a result of 1.4.0 or earlier must be computed again, although the files that it lists are unchanged."""
+    if not isinstance(about, UP_TO_1_3):
+        return _may_lack_test(about, parts)
     existing = [each for each in about.files if each.is_output and each.aspect == "kind" and each.value]
     if any(each.value in (FILE, FOLDER) for each in existing) and names_removal(parts):
         return True  # It may have emptied what it then made or appended to.
@@ -56,6 +59,17 @@ def may_be_wrong(
     if not may_use_other_files(parts, {os.path.realpath(unescaped(each.path)) for each in about.files}):
         return False
     return _has_wrapper(values[called.step].value() if type(called) is Ref and called.step in values else called)
+
+
+def _may_lack_test(about: About, parts: Parts) -> bool:
+    """Whether a call may have created a file that it would now read, or a folder that it would now empty."""
+    outputs = [each for each in about.files if each.is_output]
+    has_begun_file = any(each.aspect == "appended" and each.value.startswith("0 ") for each in outputs)
+    has_made_folder = any(each.aspect == "kind" and each.value == FOLDER for each in outputs)
+    if not has_begun_file and not has_made_folder:
+        return False
+    tests = path_tests_of(parts)
+    return (has_begun_file and bool(tests.beyond_headers)) or (has_made_folder and tests.may_reset_folders)
 
 
 def _was_begun_anew(path: str, computed_at: float) -> bool:

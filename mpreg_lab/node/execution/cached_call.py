@@ -22,7 +22,7 @@ from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.appends import end_of, was_rewritten
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.errors import MpregError, NotCachedError
-from mpreg_lab.node.cache.about import UP_TO_1_3, About, AboutWithOutput
+from mpreg_lab.node.cache.about import UP_TO_1_4, About, AboutWithOutput
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import (
@@ -303,7 +303,7 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
-        if isinstance(about, UP_TO_1_3) and may_be_wrong(
+        if isinstance(about, UP_TO_1_4) and may_be_wrong(
             about, self._call, self._function, self._values, parts=self._key.parts, batch=self._batch
         ):
             self._reasons = (Reason(ReasonKind.FILE, "an earlier release has not noted its files"),)

@@ -8,8 +8,9 @@ import pytest
 from mpreg_lab.node.cache.about import About
 
 _TAGS = {
-    "1.2.0": {"result 5": "result 1", "result 6": "result 2"},
-    "1.3.0": {"result 5": "result 3", "result 6": "result 4"},
+    "1.2.0": {"result 7": "result 1", "result 8": "result 2"},
+    "1.3.0": {"result 7": "result 3", "result 8": "result 4"},
+    "1.4.0": {"result 7": "result 5", "result 8": "result 6"},
 }
 _ONLY_EXISTENCE = {"appended": "file", "names": "folder"}
 
@@ -25,7 +26,7 @@ def caching_as(release, noted=None):
         return msgspec.json.encode(fields)
 
     def as_released(path, aspect, value, stamp, names, is_output):
-        if is_output and aspect in _ONLY_EXISTENCE:
+        if release != "1.4.0" and is_output and aspect in _ONLY_EXISTENCE:
             return path, "kind", _ONLY_EXISTENCE[aspect], None, (), True
         return path, aspect, value, stamp, names, is_output
 
