@@ -276,10 +276,11 @@ class LargeValues:
         large = parts_of_values(values, read)
         if not values or any(part.fingerprint.unknown or part.fingerprint.has_files for part in large.found):
             return None
-        recent = next((each for each in self._recent.values() if each.state == large.state()), None)
+        state = *large.state(), *large.backend_settings()  # Any function can receive this pack.
+        recent = next((each for each in self._recent.values() if each.state == state), None)
         if recent is None:
             try:
-                recent = _Recent(large.state(), _PackedValues(values), snapshots)
+                recent = _Recent(state, _PackedValues(values), snapshots)
             except CannotTravelError:  # The call reports it.
                 return None
         recent.snapshots = snapshots

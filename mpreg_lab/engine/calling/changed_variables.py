@@ -73,7 +73,7 @@ def watch_variables(
     known.constant_in = None if can_change or objects else run
     if not variables and not objects:
         return None
-    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
+    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written, codes))
     changed_objects = watch_objects(objects, run) if objects else list
     return lambda: _warn(function, known, run, [change.name for change in check.changes()] + changed_objects())
 
@@ -90,7 +90,7 @@ def check_within_budget(called: Any, known: Known, code: dict[str, Any]) -> Chan
     reached, codes = _variables_of(called, partial(_without_data, known, False), only_sent=False)
     variables = [part for part in reached if _is_watched(part.value) or _is_own_object(part.value)]
     written = {name for each in codes for name in written_by(each)}
-    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written))
+    check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written, codes))
     check.names = frozenset(name for each in codes for name in mentions(each).names)
     return check
 

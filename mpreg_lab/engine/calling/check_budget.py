@@ -1,7 +1,8 @@
 """Keeps a `ChangeCheck` that runs around each batch cheap, whatever the size of the variables.
 
 Reading a large variable each time would take longer than the calls. It is read in the first check. After that, only
-its size counts, unless the code visibly writes into it. Tensors and the user's objects are never read as a whole.
+its size counts, unless the code visibly writes into it. The user's objects are never read as a whole, and tensors only
+if the code may change them in a way that their library does not count.
 """
 
 from __future__ import annotations
@@ -9,9 +10,10 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Collection, Hashable
 from functools import partial
+from types import CodeType
 from typing import Any, NamedTuple
 
-from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint
+from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, fingerprint, with_objects
 from mpreg_lab.values.comparing.parts import Part
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -27,18 +29,20 @@ class Budget(NamedTuple):
     Attributes:
         large: The variables that took long to read, by name and size. It keeps no value alive.
         written: The names into which the code writes.
+        codes: The code of the functions.
     """
 
     large: set[Hashable]
     written: Collection[str]
+    codes: Collection[CodeType] = ()
 
     def summary_for(self, variable: Part) -> Callable[[Any], object] | None:
         """Return what to compare in place of a value. None: it is read."""
         value = variable.value
         if type(value) in _NUMBERS:
             return _number
-        if rules_of(type(value)).modifications is not None:
-            return _modifications
+        if (rules := rules_of(type(value))).modifications is not None:
+            return _with_tensors if any(map(rules.hides_modifications, self.codes)) else _modifications
         if not is_data(value):
             # Private attributes, None and what appears later usually belong to a cache.
             attributes = dict(attribute_of(value, "__dict__", {}))
@@ -80,3 +84,16 @@ def _modifications(value: Any) -> object:
         return repr(rules_of(type(value)).modifications(value))  # type: ignore[misc]  # None raises too.
     except Exception:  # noqa: BLE001 - runs code of the value's class, whose content is then compared instead
         return fingerprint(value).digest
+
+
+def _with_tensors(value: Any) -> object:
+    """Not the whole value: a call may set the mode of a model for its own item."""
+    try:
+        tensors = [value] if _is_tensor(type(value)) else with_objects(value, _is_tensor)[1]
+        return _modifications(value), fingerprint(tensors).digest
+    except Exception:  # noqa: BLE001 - runs code of the value's class, and a check must not fail the call
+        return _modifications(value)
+
+
+def _is_tensor(kind: type) -> bool:
+    return rules_of(kind).modifications is not None and rules_of(kind).is_container

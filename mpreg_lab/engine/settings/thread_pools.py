@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -43,21 +43,33 @@ def limits_here() -> tuple[tuple[str, int], ...]:
     # By default, scikit-learn and PyTorch leave out hyper-threads, on which OpenMP waits for its slowest thread.
     if (cores := physical_cores()) is not None:
         found.append((OPENMP, cores))
+    found += _threads_of_libraries()
+    if (numba := imported("numba")) is not None and _has_started(numba):
+        found.append((NUMBA, numba.get_num_threads()))
+    return tuple(_lowest(found).items())
+
+
+def _threads_of_libraries() -> list[tuple[str, int]]:
+    """Return the numbers that `threadpool_limits` and `torch.set_num_threads` can have set for this thread."""
+    found = []
     if imported("threadpoolctl") is not None:  # Otherwise, it has set no limit.
         found += [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
     if (torch := imported("torch")) is not None:
-        found.append((OPENMP, torch.get_num_threads()))
-    if (numba := imported("numba")) is not None and _has_started(numba):
-        found.append((NUMBA, numba.get_num_threads()))
+        # It sets both. If a step imports PyTorch, the variable of MKL takes precedence.
+        found += [(name, torch.get_num_threads()) for name in (OPENMP, _BLAS["mkl"])]
+    return found
+
+
+def _lowest(counts: Iterable[tuple[str, int | None]]) -> dict[str, int]:
     limits: dict[str, int] = {}
-    for name, count in found:
+    for name, count in counts:
         if count is not None and count > 0:
             limits[name] = min(count, limits.get(name, count))
-    return tuple(limits.items())
+    return limits
 
 
 class CallerLimits:
-    """The limits of `threadpool_limits` with which work was last submitted. Node processes follow them.
+    """The limits of `threadpool_limits` and PyTorch with which work was last submitted. Node processes follow them.
 
     A share has them too, but most steps have none. They are only read if such steps can have several threads.
 
@@ -76,14 +88,13 @@ class CallerLimits:
 
     def note(self) -> None:
         """Read the limits of the thread that submits work. OpenMP has one for each thread."""
-        if not self._default or imported("threadpoolctl") is None:
+        if not self._default or not (counts := _threads_of_libraries()):
             return
         of_variables = limits_in(os.environ)
-        counts = [(name, pool.get_num_threads()) for name, pool in _pools(len(sys.modules))]
         self.latest = tuple(
             (name, count)
-            for name, count in counts
-            if count is not None and 0 < count < min(self._default, of_variables.get(name, self._default))
+            for name, count in _lowest(counts).items()
+            if count < min(self._default, of_variables.get(name, self._default))
         )
 
 

@@ -27,6 +27,7 @@ from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
 from mpreg_lab.protocol.messages import Caching, Call
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.adapters.pandas_groups import Sight, sight_of, visible_part
+from mpreg_lab.values.comparing.backend_settings import LIBRARY
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce, combined, fingerprint, pieces_of
 from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.comparing.indirect_parts import add_indirect, names_in_arguments
@@ -433,7 +434,9 @@ def read_arguments(
             known = found[name] = fingerprint(value, gives_up=True) if of_loop is None else of_loop.fingerprint(value)
             if inputs:
                 found[name] = known._replace(libraries=known.libraries.union(*[each.libraries for _, each in inputs]))
-        values.append(value)
+        # A result that is not loaded can still be searched for tokenizers.
+        is_unloaded = value is None and type(given) is Ref and LIBRARY in found[name].libraries
+        values.append(results[given.step] if is_unloaded else value)
         digests = [(step, each.digest) for step, each in inputs]
         if name == f"argument {ALIASES!r}" and type(value) is dict:
             # They are one argument of the key, but a reason names the variable that has changed.
@@ -476,6 +479,9 @@ def _read_parts(
         # An import adds to packages that have already been read.
         if before == _imports():
             break
+    if parts.uses_backend():
+        given = [value.value() if type(value) is Payload else value for value in values]
+        parts.add_part("the truncation or padding of a tokenizer", LIBRARY, "<backend>", parts.backend_settings(given))
     for address in read.known.keys() - {id(part.value) for part in parts.found}:
         del read.known[address]  # Functions that come with their calls have new copies each time.
     return parts

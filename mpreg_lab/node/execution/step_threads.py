@@ -128,7 +128,7 @@ class StepThreads:
                 self._set_variables()
 
     def limit(self, of_caller: Mapping[str, int]) -> None:
-        """Take note of the limits of `threadpool_limits` in the program."""
+        """Take note of the limits of `threadpool_limits` and PyTorch in the program."""
         with self._lock:
             if of_caller != self._of_caller:
                 self._of_caller = of_caller

@@ -1,4 +1,7 @@
-"""sentence-transformers. A new model has its outer modules in training mode, which the first `encode` ends."""
+"""sentence-transformers. A new model has its outer modules in training mode, which the first `encode` ends.
+
+They also note what they have worked out, such as the length of each prompt.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +13,8 @@ from typing import Any
 
 from mpreg_lab.values.copies.class_rules import Outline, Rules, adapter, package_of
 from mpreg_lab.values.inspection.bytecode import mentions
+
+_MEMOS = ("_prompt_length_mapping", "_method_signature_cache", "_chat_template_suffix_cache")
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -30,8 +35,11 @@ def _reads_mode(kind: type) -> bool:
 
 
 def _unused(state: dict[str, Any]) -> dict[str, Any]:
-    return state | {"training": True} if state.get("training") is False else state
+    as_new: dict[str, Any] = {name: {} for name in _MEMOS if state.get(name)}
+    if state.get("training") is False:
+        as_new["training"] = True
+    return state | as_new if as_new else state
 
 
 def _outline(module: Any) -> Outline:
-    return Outline.of_attributes(module, without=("training",))
+    return Outline.of_attributes(module, without=("training", *_MEMOS))

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import ctypes
+import re
 import sys
 from collections.abc import Callable, Collection, Mapping
-from functools import cache, partial
+from functools import cache, lru_cache, partial
+from types import CodeType
 from typing import Any, NamedTuple
 
 from mpreg_lab.support.private_names import uses_private
@@ -14,6 +16,7 @@ from mpreg_lab.values.copies.class_rules import Outline, Rules
 from mpreg_lab.values.copies.copying import Memo, copy_item, copy_object, share
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.copies.step_warnings import warn_of_step
+from mpreg_lab.values.inspection.bytecode import chains_in, with_inner
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.mappings import is_private_view
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -22,6 +25,7 @@ _MAPPED_BYTES = 64 << 10
 """A smaller tensor is quick to copy, and then keeps no file open."""
 _ALIGNMENT = 64
 """That of PyTorch's own memory. With another, its kernels can add numbers in another order."""
+_IN_PLACE = re.compile(r"[a-z][a-z_]*[a-z]_")
 
 
 def rules_for(kind: type) -> Rules | None:
@@ -35,6 +39,7 @@ def rules_for(kind: type) -> Rules | None:
         return Rules(
             size=_size_of_model,
             modifications=lambda model: [*map(_modifications, (*model.parameters(), *model.buffers()))],
+            hides_modifications=_hides_modifications,
         )
     if not issubclass(kind, torch.Tensor):
         return None
@@ -48,6 +53,7 @@ def rules_for(kind: type) -> Rules | None:
         is_container=True,
         is_reliable=kind in (torch.Tensor, torch.nn.Parameter),
         modifications=_modifications,
+        hides_modifications=_hides_modifications,
         outline=_outline,
         is_mapped=_can_be_mapped,
     )
@@ -69,6 +75,21 @@ def _modifications(tensor: Any) -> object:
         gradient = _gradient(tensor)
         return tensor._version, None if gradient is None else _modifications(gradient)
     return None
+
+
+@lru_cache(4096)
+def _hides_modifications(code: CodeType) -> bool:
+    """Whether some code may change a tensor and leave its version, as `p.data -= step` and `p.data.mul_(2)` do."""
+    for inner in with_inner(code):
+        has_method_in_place = any(map(_IN_PLACE.fullmatch, inner.co_names))
+        for chain in chains_in(inner).values():
+            names = [each.argval for each in chain if each.opname.startswith(("LOAD_", "STORE_"))]
+            is_written = any(each.opname in ("STORE_ATTR", "STORE_SUBSCR", "STORE_SLICE") for each in chain)
+            if "data" in names[1:] and names[:2] != ["self", "data"] and (is_written or has_method_in_place):
+                return True
+            if "numpy" in names[1:] and is_written:
+                return True
+    return False
 
 
 def _is_uninitialized(tensor: Any) -> bool:

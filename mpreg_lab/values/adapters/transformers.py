@@ -1,6 +1,7 @@
 """transformers. Pipelines count their calls, and tokenizers keep the truncation and padding of their last call.
 
-Neither affects a later call, which sets both again. So using such an object does not change it.
+Neither affects a later call, which sets both again. So using such an object does not change it. For code that uses the
+native tokenizer itself, see `values/comparing/backend_settings.py`.
 """
 
 from __future__ import annotations
@@ -29,12 +30,26 @@ _last_replacement = object()
 
 def rules_for(kind: type) -> Rules | None:
     """Return the rules for pipelines and tokenizers. Models are modules of PyTorch."""
-    names = {base.__name__ for base in kind.__mro__ if package_of(base) == "transformers"}
-    if "Pipeline" in names:
+    if "Pipeline" in _bases_of(kind):
         return Rules(as_unused=_unused_pipeline, outline=_outline_of_pipeline)
-    if "PreTrainedTokenizerBase" in names:
+    if is_tokenizer(kind):
         return Rules(as_unused=_unused_tokenizer, outline=_outline_of_tokenizer)
     return None
+
+
+def is_tokenizer(kind: type) -> bool:
+    """Whether a class is that of a tokenizer."""
+    return "PreTrainedTokenizerBase" in _bases_of(kind)
+
+
+def settings_of_backend(tokenizer: Any) -> object:
+    """Return the truncation and the padding of the native part of a tokenizer."""
+    backend = _backend_in(vars(tokenizer))
+    return None if backend is None else (backend.truncation, backend.padding)
+
+
+def _bases_of(kind: type) -> set[str]:
+    return {base.__name__ for base in kind.__mro__ if package_of(base) == "transformers"}
 
 
 def _unused_pipeline(state: dict[str, Any]) -> dict[str, Any]:

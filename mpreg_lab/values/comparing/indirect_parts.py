@@ -60,7 +60,7 @@ def add_indirect(parts: Parts, arguments: Iterable[Any]) -> None:
 
 def inspects_process(parts: Parts) -> bool:
     """Whether `add_indirect` can find other parts later, although no variable has changed."""
-    if _mentions_any(parts, (*_ENVIRONMENT, *_ANNOTATIONS, "__subclasses__")):
+    if _mentions_any(parts, (*_ENVIRONMENT, *_ANNOTATIONS, "__subclasses__")) or parts.uses_backend():
         return True
     extensions = [part for part in parts.found if isinstance(part.owner, type) and not part.is_variable]
     return any(part.attribute != CODE for part in extensions)

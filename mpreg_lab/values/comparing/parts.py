@@ -33,6 +33,7 @@ from mpreg_lab.values.inspection.structs import struct_fields, struct_options
 from mpreg_lab.values.inspection.texts import names_in, texts_in
 from mpreg_lab.values.stand_in import StandIn
 
+from .backend_settings import LIBRARY, backend_settings, names_backend
 from .fingerprint import Fingerprint, combined, fingerprint
 
 CODE, DEFAULTS = "<code>", "<defaults>"
@@ -201,7 +202,16 @@ class Parts:
             (each.__code__.co_filename, each.__code__.co_firstlineno) if type(each) is FunctionType else id(each)
             for each in self.references
         ]
-        return *found, *numbers, *defined
+        return *found, *numbers, *defined, *(self.backend_settings() if self.uses_backend() else ())
+
+    def uses_backend(self) -> bool:
+        """Whether the code uses the native part of a tokenizer, so that `backend_settings` matter to it."""
+        return LIBRARY in self.libraries and names_backend(self.references)
+
+    def backend_settings(self, arguments: Iterable[Any] = ()) -> list[str]:
+        """Return the truncation and padding of the tokenizers in the parts, and in some further values."""
+        values = [part.value for part in self.found if LIBRARY in part.fingerprint.libraries]
+        return backend_settings([*values, *arguments])
 
     def _refer(self, reference: Any, *, only_read: bool = False) -> None:
         address = id(reference)

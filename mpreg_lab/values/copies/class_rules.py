@@ -72,6 +72,7 @@ class Rules:
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
         modifications: Returns a small value that changes when an object is modified, without reading its data.
+        hides_modifications: Whether some code may modify an object without an effect on that value.
         outline: Returns the `Outline` of an object. None: only its fingerprint shows a change.
         as_unused: Receives the attributes of an object, and returns them without the traces of calls, if it has any.
         is_mapped: Whether the nodes of a machine share the memory of an array, instead of each loading a copy.
@@ -94,6 +95,7 @@ class Rules:
     loses_attributes: bool = False
     is_reliable: bool = False
     modifications: Callable[[Any], object] | None = None
+    hides_modifications: Callable[[Any], bool] = _no
     outline: Callable[[Any], Outline | None] | None = None
     as_unused: Callable[[dict[str, Any]], dict[str, Any]] | None = None
     is_mapped: Callable[[Any], bool] = _no

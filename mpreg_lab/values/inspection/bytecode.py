@@ -137,13 +137,13 @@ def written_by(code: CodeType) -> frozenset[str]:
     """
     written: set[str] = set()
     for inner in with_inner(code):
-        for chain in _chains(inner).values():
+        for chain in chains_in(inner).values():
             if any(map(_writes, chain)) and any(_is_outer(each, code) for each in chain):
                 written.update(each.argval for each in chain if type(each.argval) is str)
     return frozenset(written)
 
 
-def _chains(code: CodeType) -> dict[object, list[dis.Instruction]]:
+def chains_in(code: CodeType) -> dict[object, list[dis.Instruction]]:
     """Group the instructions by their place in the source. All links of `log.rows[key].append(x)` begin at one."""
     chains: dict[object, list[dis.Instruction]] = {}
     for each in dis.get_instructions(code):
@@ -165,7 +165,7 @@ def only_submitted(code: CodeType) -> dict[str, frozenset[str]]:
     pools: dict[str, set[str]] = {}
     used: set[str] = set()
     for inner in with_inner(code):
-        chains = _chains(inner)
+        chains = chains_in(inner)
         found = [each for each in dis.get_instructions(inner) if each.opname not in _WITHOUT_MEANING]
         for before, each in zip([None, *found], found, strict=False):
             if not _is_outer(each, code):

@@ -1,12 +1,15 @@
 """Models of PyTorch, transformers and sentence-transformers in workflows. They are tiny, and need no download."""
 
 import copy
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
 
+from mpreg_lab import LocalCluster
+from mpreg_lab.engine.settings.thread_pools import VARIABLES
 from mpreg_lab.parallel_loops.runtime.planning.weights import Weight
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.comparing.object_snapshots import ObjectSnapshot
@@ -17,6 +20,7 @@ from mpreg_lab.values.payload import Payload
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
 from tests.notebook.workflow.test_models import Notebook
+from tests.support.environments import ROOT
 
 pytestmark = pytest.mark.weekly
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="it needs shared memory")
@@ -241,8 +245,133 @@ def test_the_first_encoding_changes_a_model_only_if_it_ends_the_training_mode_of
     snapshot, digest = ObjectSnapshot(model), fingerprint(model).digest
 
     model.encode(["good soup"])
+    model.encode(["soup"], prompt="good ")
     assert (snapshot.matches(model), fingerprint(model).digest) == (True, digest)
 
     model.train()
     assert not snapshot.matches(model)
     assert fingerprint(model).digest != digest
+
+
+BACKEND = """
+def natively(tokenizer): return len(tokenizer.backend_tokenizer.encode("good soup good soup").ids)
+def of_global(): return natively(tokenizer)
+def of_pipeline(): return natively(classifier.tokenizer)
+def limited(limit):
+    made = copy.deepcopy(tokenizer)
+    made.backend_tokenizer.no_padding()
+    made.backend_tokenizer.enable_truncation(limit)
+    return made
+def ordinarily(): return len(tokenizer("good soup good", truncation=True, max_length=2)["input_ids"])
+"""
+
+
+@pytest.fixture
+def with_tokenizer(classifier, notebook: Notebook, monkeypatch) -> Notebook:
+    monkeypatch.setenv("TOKENIZERS_PARALLELISM", "false")
+    classifier.tokenizer.add_tokens([f"w{number}" for number in range(1000)])  # So that it is packed as a model.
+    notebook.names.update(classifier=classifier, tokenizer=classifier.tokenizer, copy=copy)
+    run(notebook.shell, BACKEND)
+    return notebook
+
+
+@pytest.mark.parametrize("flags", ["", "--cache"])
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "found = of_global()",
+        "found = of_pipeline()",
+        "found = natively(tokenizer)",
+        "found = [natively(classifier.tokenizer) for _ in range(2)][0]",
+        "found = len(tokenizer._tokenizer.encode('good soup good soup').ids)",
+    ],
+)
+def test_code_that_uses_the_backend_of_a_tokenizer_follows_its_truncation_and_padding(with_tokenizer, cell, flags):
+    found = []
+    for change in ("enable_truncation(2)", "enable_truncation(3)", "no_truncation()", "enable_padding(length=9)"):
+        run(with_tokenizer.shell, f"tokenizer.backend_tokenizer.{change}")
+        with_tokenizer.workflow(cell, flags)
+        found.append(with_tokenizer.names["found"])
+
+    assert found == [2, 3, 4, 9]
+
+
+def test_the_truncation_of_a_tokenizer_that_a_step_returns_is_in_the_key_of_the_next(with_tokenizer):
+    for limit in (2, 3):
+        with_tokenizer.workflow(f"made = limited({limit})\nfound = natively(made)", "--cache")
+
+        assert with_tokenizer.names["found"] == limit
+
+
+def test_ordinary_calls_of_a_tokenizer_stay_hits_whatever_its_backend_was_left_with(with_tokenizer):
+    with_tokenizer.workflow("found = ordinarily()", "--cache")
+    run(with_tokenizer.shell, "tokenizer(['good', 'good soup'], padding=True, truncation=True, max_length=3)")
+
+    with_tokenizer.workflow("found = ordinarily()", "--cache")
+
+    assert with_tokenizer.names["flow"].record.steps["found"].status == "cached"
+
+
+def test_the_program_of_the_gate_that_needs_transformers_passes():
+    pytest.importorskip("transformers")
+    command = [sys.executable, "-m", "tests.gate", "check", "backend_of_a_tokenizer", "--weekly"]
+
+    ended = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+
+    assert ended.returncode == 0, ended.stdout + ended.stderr
+
+
+def test_a_loop_warns_of_a_global_model_that_changes_through_data(torch, capsys):
+    net = torch.nn.Linear(300, 300)
+
+    def subtract(_):
+        for weights in net.parameters():
+            weights.data -= 1
+
+    def scale(_):
+        net.weight.data.mul_(2)
+
+    def set_one(number):
+        net.weight.detach().numpy()[150, 150] = number
+
+    def only_read(_):
+        return net.eval().weight.data.clone().add_(1).sum().item()
+
+    warned = []
+    with LocalCluster(1, processes=True, slots=1) as cluster:
+        for function in (subtract, scale, set_one, only_read):
+            list(cluster.map(function, range(3)))
+            warned.append("'net' has changed" in capsys.readouterr().err)
+
+    assert warned == [True, True, True, False]
+
+
+THREADS = """
+import sys, torch
+from mpreg_lab import LocalCluster, Step, Workflow
+
+def threads(_=None):
+    import torch
+    return torch.get_num_threads()
+
+def on_all_entrances(cluster):
+    of_step = cluster.run(Workflow([Step("found", "threads")]))["found"]
+    return {of_step, cluster.submit(threads).result(), *cluster.map(threads, range(9))}
+
+usual = torch.get_num_threads()
+with LocalCluster(1, processes=True, slots=1) as cluster:
+    cluster.register(threads)
+    torch.set_num_threads(1)
+    limited = on_all_entrances(cluster)
+    torch.set_num_threads(usual)
+    print(limited, on_all_entrances(cluster) == {usual}, "threadpoolctl" in sys.modules)
+"""
+
+
+def test_the_threads_of_pytorch_hold_on_nodes_without_threadpoolctl(torch, monkeypatch):
+    for name in VARIABLES:
+        monkeypatch.delenv(name, raising=False)
+
+    printed = subprocess.check_output([sys.executable, "-c", THREADS], text=True)
+
+    assert printed.strip() == "{1} True False"
