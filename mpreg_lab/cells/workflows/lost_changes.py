@@ -234,6 +234,8 @@ class LostChanges:
                 f"{subject} has changed {name!r} on its node, which has a copy of this variable. Other lines and "
                 f"the notebook cannot rely on that change. Return the new value instead, {_ELSEWHERE}"
             )
+        if step in self._observed.cached and self._observed.variables.get(name, True) is None:
+            return f"{subject} is cached, so its function has not assigned {name!r}. Return the new value instead"
         readers = [use for use in self._later(statements) if variable in use.names]
         reader = next((use for use in readers if self._uses.may_overtake(use.group, statements[0].group)), None)
         has_items = step not in self._uses.groups and f"{line_of(step)}[1]" in self._observed.steps

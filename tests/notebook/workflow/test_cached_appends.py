@@ -68,3 +68,13 @@ def test_a_statement_that_empties_its_folder_before_it_appends_is_cached(noteboo
     assert not [line for line in messages if "append" in line]
     assert notebook.user_ns["run"].record.steps["(for k in range(2): …)"].status == "cached"
     assert Path("out/a.csv").read_text() == "0,1\n"
+
+
+def test_a_hit_on_threads_names_a_global_variable_that_it_has_left_unassigned(notebook):
+    run(notebook, "table = None\ndef refresh():\n    global table\n    table = [1]\n    return len(table)")
+    found = []
+    for between in ("pass", "pass", "table = None"):
+        run(notebook, between)
+        found.append(any("'table'" in line for line in said(notebook, "size = refresh()", "--assign --cache")))
+
+    assert found == [False, False, True]
