@@ -25,6 +25,7 @@ from mpreg_lab.node.execution.step_threads import StepThreads
 from mpreg_lab.step_context import current_step, enter_step, is_in_step
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.support.worker_output import Output, WithOutput, call_with_output, take_output_of
+from mpreg_lab.system import interrupts
 from mpreg_lab.system.environment import usual_variables
 
 from .uncopied_tasks import watch_tasks
@@ -91,7 +92,10 @@ class JoblibWorkers:
 
             def configure(self, n_jobs: int | None = 1, parallel: Any = None, **kwargs: Any) -> Any:
                 workers._watch_if_reduced(self, n_jobs, parallel)
-                return super().configure(n_jobs, parallel, **kwargs)
+                with interrupts.blocked():  # A pool that grows starts its workers here, and a new one in `send`.
+                    count = super().configure(n_jobs, parallel, **kwargs)
+                interrupts.start_resource_tracker()
+                return count
 
             def effective_n_jobs(self, n_jobs: int | None) -> Any:
                 if _is_seeded() or are_noted():
@@ -106,7 +110,8 @@ class JoblibWorkers:
                 return variables | {"MPREG_WORKERS": workers._surroundings()}
 
             def send(self, submit: Callable[..., Any], task: Task, callback: Any) -> Any:
-                future = submit(partial(call_with_output, _entry_of_step(), task))
+                with interrupts.blocked():
+                    future = submit(partial(call_with_output, _entry_of_step(), task))
                 future.mpreg_task = task
                 future.add_done_callback(callback)
                 return future

@@ -14,11 +14,12 @@ from typing import Any
 
 from mpreg_lab.errors import ClusterError, ClusterSpecError
 from mpreg_lab.system.environment import variables
+from mpreg_lab.system.interrupts import SURVIVE_START
 from mpreg_lab.system.machine import allow_open_files
 
 _READ_PATH = (
     # The working directory comes first, and may have a file that is named like a standard module.
-    "import sys; sys.path[:] = filter(None, sys.path); import json; "
+    f"import sys; sys.path[:] = filter(None, sys.path); {SURVIVE_START}; import json; "
     # Unbuffered, because other code reads the following lines.
     "sys.path[:] = json.loads(open(0, 'rb', buffering=0, closefd=False).readline())"
 )

@@ -34,7 +34,7 @@ from mpreg_lab.protocol.messages import (
     Unregister,
 )
 from mpreg_lab.support.deprecation import user_line
-from mpreg_lab.system.children import Child, describe_end, interrupt, start_python
+from mpreg_lab.system.children import Child, describe_end, interrupt_start, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.forks import Template
@@ -183,7 +183,7 @@ class ProcessHandle(Handle):
                 self._probed = CrashMemory(stack_probe.SIZE_BYTES)
                 self.probe = stack_probe.StackProbe(self._probed.memory, self.pid)
                 order = msgspec.structs.replace(order, journal=self._journal.name, probe=self._probed.name)
-            ask_where = partial(interrupt, self._popen)
+            ask_where = partial(interrupt_start, self._popen)
             answer = await _started(self._execute(order), self.spec.name, limit_s, ask_where, self._log)
             self._member = answer.member
         finally:

@@ -10,6 +10,8 @@ from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any, NamedTuple, TextIO
 
+from mpreg_lab.system import interrupts
+
 Output = list[tuple[str, bool]]
 """Texts, each with whether it was written to standard error."""
 
@@ -27,6 +29,7 @@ class WithOutput(NamedTuple):
 
 def call_with_output(prepare: Callable[[], None] | None, task: Callable[[], Any]) -> WithOutput:
     """Call a task. If it raises, `take_output_of` finds its output in the exception."""
+    interrupts.survive_and_unblock()
     if prepare is not None:
         prepare()
     _written.clear()

@@ -4,6 +4,7 @@
 | ----------------------- | --------------------- | ------------------------ | ----------------------------- |
 | its subprocesses        | a process group       | a process group          | a job object                  |
 | Ctrl-C does not reach   | its own session       | its own session          | its own hidden console        |
+| nor that of VS Code     | see `interrupts`      | see `interrupts`         | it sends none to them         |
 | ends with the parent by | a signal from a pipe  | a shell that reads it    | the closed handle of the job  |
 | pipes are served by     | the event loop        | the event loop           | a thread each                 |
 """
@@ -51,6 +52,13 @@ def interrupt(process: subprocess.Popen[Any]) -> None:
         process.kill()
     else:
         process.send_signal(signal.SIGINT)
+
+
+def interrupt_start(process: subprocess.Popen[Any]) -> None:
+    """Interrupt a Python that is stuck in its start, before or after it has executed `interrupts.SURVIVE_START`."""
+    interrupt(process)
+    if sys.platform != "win32":
+        process.send_signal(signal.SIGURG)
 
 
 def describe_end(code: int) -> str:

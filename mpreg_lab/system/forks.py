@@ -11,7 +11,6 @@ import asyncio
 import ctypes
 import os
 import select
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
@@ -81,7 +80,7 @@ if sys.platform != "linux":
 else:
     import resource
 
-    from .children import PosixChild, end_with_parent, interrupt
+    from .children import PosixChild, end_with_parent, interrupt_start
 
     _SET_SUBREAPER, _GET_SUBREAPER = 36, 37
     _PIPES = (os.O_RDONLY, os.O_WRONLY, os.O_WRONLY, os.O_RDONLY)
@@ -174,7 +173,7 @@ else:
         def interrupt(self) -> None:
             """Let a process that is stuck print where it is."""
             if self._process is not None:
-                interrupt(self._process)
+                interrupt_start(self._process)
 
         def close(self) -> None:
             """End the process. Its forks live on."""
@@ -192,8 +191,6 @@ else:
             self._rest = b""
             self._unanswered = 0
             self._last_line = ""
-            # A kernel ignores interrupts between cells, and its children would inherit that.
-            signal.signal(signal.SIGINT, signal.default_int_handler)
 
         @property
         def wants_forks(self) -> bool:

@@ -33,7 +33,7 @@ from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.node.execution.process_state import ProcessState
-from mpreg_lab.system import children
+from mpreg_lab.system import children, interrupts
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
 from mpreg_lab.values.inspection.libraries import own_modules
@@ -58,6 +58,7 @@ def main() -> None:
     """Serve the worker over stdin and stdout, until it closes the session or ends."""
     incoming, outgoing = children.take_pipes()
     children.end_with_parent()
+    interrupts.survive()
     stand_in_for_main()
     threshold = os.environ.pop(_OF_THE_NANNY, None)
     tune_memory_for_steps()

@@ -20,6 +20,7 @@ from mpreg_lab.errors import ClusterError
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.system import processes as system
 from mpreg_lab.system.bare_children import without_debugger
+from mpreg_lab.system.interrupts import SURVIVE
 from mpreg_lab.system.machine import allow_open_files
 from mpreg_lab.view.cluster_status import Life
 
@@ -170,11 +171,14 @@ class LocalWorkers:
 
 
 class _Nanny(LocalNanny):
-    """Starts its process as those of nodes start: without a debugger, and within a time limit."""
+    """Starts its process as those of nodes start: without a debugger, within a time limit, and safe from interrupts."""
 
     def __init__(self, *args: Any, limit_s: float, **options: Any) -> None:
         super().__init__(*args, **options)
         self._limit_s = limit_s
+        self.preload = [*([self.preload] if isinstance(self.preload, str) else self.preload), SURVIVE]
+        if self.preload_argv and not isinstance(self.preload_argv[0], str):  # Each script has its own arguments.
+            self.preload_argv = [*self.preload_argv, []]
 
     async def instantiate(self) -> Any:
         _starting_thread.hold(self)

@@ -1,0 +1,124 @@
+"""An interrupt that reaches all descendants of the kernel, as that of VS Code does, acts only on the kernel."""
+
+import sys
+
+import pytest
+
+from tests.support.editor import editor_with_kernel
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.skipif(sys.platform == "win32", reason="VS Code sends no signals there")
+
+SETUP = """
+%load_ext mpreg_lab
+import os, pathlib, signal, subprocess, sys, time
+import numpy as np
+
+def wait_at(folder, name):
+    pathlib.Path(folder, f"{name}.began").touch()
+    while not pathlib.Path(folder, "open").exists():
+        time.sleep(0.02)
+    return name
+
+def in_workers(folder):
+    import joblib
+    return joblib.Parallel(3)(joblib.delayed(wait_at)(folder, name) for name in "ab")
+
+def in_query(folder):
+    import polars as pl
+    query = pl.LazyFrame({"name": ["c"]}).select(
+        pl.col("name").map_elements(lambda name: wait_at(folder, name), return_dtype=pl.String)
+    )
+    return query.sort("name").collect().item()
+
+def interrupted_program():
+    with subprocess.Popen(["sleep", "60"]) as program:
+        program.send_signal(signal.SIGINT)
+    return program.returncode
+
+def interrupted_programs():
+    import joblib
+    return [interrupted_program(), *joblib.Parallel(2)(joblib.delayed(interrupted_program)() for _ in range(2))]
+"""
+
+
+@pytest.fixture(scope="module")
+def editor():
+    with editor_with_kernel() as started:
+        started.run(SETUP)
+        started.run("cluster = %mpreg start 2 --processes --slots 2")
+        yield started
+
+
+def interrupt_a_cell(editor, folder):
+    request = editor.start(f"wait_at({str(folder)!r}, 'cell')")
+    until((folder / "cell.began").exists)
+    editor.interrupt()
+    assert "KeyboardInterrupt" in [message["content"].get("ename") for message in editor.finish(request)]
+
+
+def test_a_detached_run_its_workers_and_large_results_survive(editor, tmp_path):
+    editor.run(f"folder = {str(tmp_path)!r}")
+    editor.run("%%mpreg_workflow -o earlier\nlarge = np.ones(3_000_000);")
+    editor.run("%%mpreg_workflow --detach -o flow\nnames = in_workers(folder)")
+    editor.run("future = cluster.submit(in_query, folder)")
+    until(lambda: all((tmp_path / f"{name}.began").exists() for name in "abc"))
+    before = editor.descendants()
+
+    interrupt_a_cell(editor, tmp_path)
+    (tmp_path / "open").touch()
+
+    printed = editor.run("flow.wait()\nprint(flow['names'], future.result(), earlier['large'].sum())")
+    assert printed == "['a', 'b'] c 3000000.0\n"
+    assert set(before) <= set(editor.descendants())
+
+
+def test_the_programs_of_steps_and_of_their_workers_can_be_interrupted(editor):
+    assert editor.run("print(cluster.submit(interrupted_programs).result())").endswith("[-2, -2, -2]\n")
+
+
+def test_an_interrupted_workflow_is_cancelled_and_its_program_ends(editor, tmp_path):
+    # Like many servers, this program would outlast the signal itself.
+    code = "import signal, sys, time; signal.signal(2, signal.SIG_IGN); open(sys.argv[1], 'w'); time.sleep(600)"
+    command = [sys.executable, "-c", code, str(tmp_path / "began")]
+    editor.run(f"def serve(): return subprocess.run({command!r})")
+    request = editor.start("%%mpreg_workflow -o stopped\nended = serve()")
+    until((tmp_path / "began").exists)
+    [program] = [each for each in editor.descendants() if each.cmdline() == command]
+
+    editor.interrupt()
+    editor.finish(request)
+
+    assert editor.run("print(stopped.status, len(stopped.record.failed))") == "cancelled 0\n"
+    until(lambda: program not in editor.descendants())
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="other systems have no template")
+def test_the_template_survives_and_forks_the_nodes(tmp_path):
+    with editor_with_kernel() as editor:
+        editor.run(SETUP)
+        [template] = until(editor.descendants)
+        until(lambda: any("msgspec" in each.path for each in template.memory_maps()))
+
+        interrupt_a_cell(editor, tmp_path)
+        editor.run("%mpreg start 2 --processes")
+
+        # A fork has the command line of its parent.
+        assert sum("preload_and_fork" in " ".join(each.cmdline()) for each in editor.descendants()) >= 2
+
+
+@pytest.mark.slow
+def test_local_workers_of_dask_survive(tmp_path):
+    with editor_with_kernel() as editor:
+        editor.run(SETUP)
+        editor.run("from mpreg_lab import DaskCluster\ncluster = DaskCluster(1, processes=True)")
+        editor.run(f"future = cluster.submit(wait_at, {str(tmp_path)!r}, 'a')")
+        until((tmp_path / "a.began").exists)
+        before = editor.descendants()
+
+        interrupt_a_cell(editor, tmp_path)
+        (tmp_path / "open").touch()
+
+        assert editor.run("print(future.result())") == "a\n"
+        assert set(before) <= set(editor.descendants())
+        editor.run("cluster.stop()")
