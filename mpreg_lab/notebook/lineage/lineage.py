@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.kernel.current_cell import Request
 from mpreg_lab.types import StepName
@@ -263,6 +264,18 @@ class Lineage:
             cell.ids = []
             cell.is_gone = True
         return bool(gone)
+
+    def forget(self, numbers: Collection[int]) -> None:
+        """Treat the cells with these numbers as deleted. Raises MagicError if one is unknown, and then forgets none."""
+        with self._lock:
+            if unknown := sorted(set(numbers).difference(_numbers(self._cells))):
+                known = listed([f"[{number}]" for number in _numbers(self._cells)], 20) or "none"
+                raise MagicError(f"%mpreg graph: no cell has last run as [{unknown[0]}]. Known cells: {known}")
+            for cell in [cell for cell in self._cells if cell.number in numbers]:
+                cell.ids = []
+                cell.is_gone = True
+                current_cell.release_turn(cell.request.turn)
+        self._changed()
 
     # --- variables ---
 
