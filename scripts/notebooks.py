@@ -25,6 +25,8 @@ from pathlib import Path
 import nbformat
 from nbformat import NotebookNode
 
+from mpreg_lab.view.reports.saved_copies import MARK
+
 __all__ = ["execute", "main", "normalised", "problems", "read", "text_of"]
 
 METADATA = {
@@ -167,6 +169,8 @@ def _normalise_code(cell: NotebookNode, count: int | None) -> None:
             output.execution_count = count
         if WIDGET_VIEW in output.get("data", {}):
             output.data[WIDGET_VIEW]["model_id"] = ""
+        if "text/html" in output.get("data", {}):
+            output.data["text/html"] = MARK.sub("", output.data["text/html"])  # It has that id too.
 
 
 def _problems(output: NotebookNode, tags: Sequence[str]) -> Iterator[str]:

@@ -66,6 +66,9 @@ class Frontend(Protocol):
     def show_run(self, run: Any) -> bool:
         """Show a run and update that output when it ends. Returns False if it needs an ordinary output."""
 
+    def output_of_run(self, run: Any, bundle: dict[str, str]) -> dict[str, str]:
+        """Return the data of that ordinary output, which a live view of the run in the same cell hides."""
+
     def show_load(self, test: Any) -> Callable[[Any], object]:
         """Display the live view of a load test. Return a function that displays its result. Needs `has_widgets`."""
 

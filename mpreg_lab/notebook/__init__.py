@@ -82,6 +82,13 @@ class NotebookFrontend:
         show_running(run)
         return True
 
+    def output_of_run(self, run: Run, bundle: dict[str, str]) -> dict[str, str]:
+        if notebook_shell() is None:
+            return bundle
+        from .display.run_display import copy_for_view
+
+        return copy_for_view(run, bundle)
+
     def show_load(self, test: LoadTest) -> Callable[[LoadResult], object]:
         with importing_much():
             from .display.load_display import LoadDisplay

@@ -80,6 +80,7 @@ from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 from .code_versions import note_unmodified, note_versions
 from .completion import Completion
 from .failed_items import debug_note, set_note
+from .nbval_hints import with_hints
 from .rerun import Rerun, warn_of_rerun
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
@@ -881,6 +882,9 @@ class Run(SavedRun):
         if not frontend().show_run(self):
             # IPython then uses _repr_mimebundle_.
             raise NotImplementedError
+
+    def _repr_mimebundle_(self, **_: Any) -> Any:
+        return with_hints(frontend().output_of_run(self, self._bundle()), self.record)
 
     def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:
         from .variables import RunVariables

@@ -50,7 +50,7 @@ class ClusterDisplay:
         # Omit the text, because the static output below already contains it.
         bundle, metadata = view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
         display(bundle | {"text/plain": ""}, metadata=metadata, raw=True)  # type: ignore[no-untyped-call]
-        self._feed(view, ClusterOutput(status).update)
+        self._feed(view, ClusterOutput(status, view).update)
         release_with_cell(view.release)
 
     def _display_(self) -> ClusterView:
@@ -87,11 +87,11 @@ class ClusterDisplay:
 class ClusterOutput:
     """The static output below the live view. It is updated when the cluster changes, but not when its load changes."""
 
-    def __init__(self, status: ClusterStatus) -> None:
+    def __init__(self, status: ClusterStatus, view: ClusterView | None = None) -> None:
         from .run_display import CellOutput
 
         self._status: ClusterStatus | None = None
-        self._output = CellOutput()
+        self._output = CellOutput(view)
         self.update(status)
 
     def update(self, status: ClusterStatus) -> None:

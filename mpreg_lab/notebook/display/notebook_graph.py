@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import threading
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 from IPython.display import display
@@ -10,7 +11,9 @@ from IPython.display import display
 from mpreg_lab import runtime
 from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.notebook.clusters import Notebook
+from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.kernel.current_cell import release_with_cell
+from mpreg_lab.notebook.kernel.shell import notebook_shell
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.lineage.changed_inputs import check_cells
 from mpreg_lab.notebook.lineage.executions import Cell
@@ -19,7 +22,7 @@ from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.reports.html import graph_html, notebook_html
 from mpreg_lab.view.summaries.cell_lines import by_lines
-from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
+from mpreg_lab.view.summaries.notebook_cells import NotebookRecord, Todo
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 from .run_display import CellOutput, RunDisplay, show_alerts
@@ -28,13 +31,18 @@ if TYPE_CHECKING:
     from mpreg_lab.notebook.widgets.run_view import RunView
 
 
-def show_notebook(notebook: Notebook) -> None:
-    """Show the graph in the current cell."""
+def show_notebook(notebook: Notebook, forgotten: Sequence[int] = ()) -> None:
+    """Show the graph in the current cell, after noting the numbers of cells that were deleted."""
     names = cell_names(notebook.names)
     names.update()
     lineage = names.lineage
     lineage.read_log()
-    if not lineage.cells():
+    if forgotten:
+        lineage.forget(forgotten)
+        show_alerts()
+    if not lineage.cells() and forgotten:
+        notebook.say("No cell is left in the graph")
+    elif not lineage.cells():
         notebook.say("No workflow cell has run yet. Begin a cell with %%mpreg_workflow")
     elif not notebook.silent:
         # A notebook can change a file, and then repeat a cell further down. Only the last copy must be current.
@@ -43,9 +51,15 @@ def show_notebook(notebook: Notebook) -> None:
         show_alerts()
         if notebook.plain:
             summaries = [summary for _, summary in lineage.cells()]
-            notebook.say(NotebookRecord(summaries, lineage.todo(), runtime.time()).text())
+            notebook.say(NotebookRecord(summaries, _todo(lineage), runtime.time()).text())
         else:
             NotebookGraph(lineage).display()
+
+
+def _todo(lineage: Lineage) -> Todo:
+    request = current_cell.request
+    is_edited = notebook_shell() is not None and not request.is_of_program
+    return lineage.todo()._replace(may_be_deleted=is_edited and not request.reports_deletions)
 
 
 class NotebookGraph:
@@ -79,6 +93,7 @@ class NotebookGraph:
 
         self.view = NotebookView(self._toggle, self._note_page)
         self._guard.widgets.add(self.view)
+        self._saved.copy_of = self.view
         self.box = VBox([self.view])
         self._guard.widgets.add(self.box)
         self.box.add_class("mpreg-notebook")
@@ -93,7 +108,7 @@ class NotebookGraph:
             if self._is_released or not cells:
                 return
             self._cells = [cell for cell, _ in cells]
-            record = NotebookRecord([summary for _, summary in cells], self._lineage.todo(), runtime.time())
+            record = NotebookRecord([summary for _, summary in cells], _todo(self._lineage), runtime.time())
             self._guard.draw(self._draw, record)
             if self._guard.has_failed:
                 self._saved.show({"text/plain": record.text()})

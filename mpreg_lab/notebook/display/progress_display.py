@@ -181,7 +181,7 @@ class ProgressDisplay:
         """Add the line to the current cell."""
         self._guard.draw(self._display_widget)
         with self._lock:
-            self._saved, self._saved_status = CellOutput(), ""
+            self._saved, self._saved_status = CellOutput(None if self._guard.has_failed else self.view), ""
             self.update()
 
     def _display_widget(self) -> None:

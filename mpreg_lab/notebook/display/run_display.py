@@ -102,7 +102,7 @@ class RunDisplay:
     Attributes:
         view: The widget. It may be missing if the guard has failed.
         guard: All drawing passes it.
-        has_static_output: Whether `show_running` has added the output for saved notebooks below the view.
+        has_static_output: Whether the cell has displayed the run for saved notebooks below the view.
         earlier_outputs: Repeat the outputs above the view. None: the cell has others too, so it must not be cleared.
     """
 
@@ -145,6 +145,7 @@ class RunDisplay:
             refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
         )
+        self._again.copy_of = self._note.copy_of = self.view
         self.guard.widgets.add(self.view)
         self.view.update(self._run.record.copy())
         if not isinstance(self._run, Run):
@@ -224,13 +225,14 @@ class RunDisplay:
         """Put the final output where the note was, which would stay empty. Return False if there is no such place."""
         if not self._note.is_shown:
             return False
+        self.has_static_output = True
         self.take_note().show(self._run._bundle())
         return True
 
     def take_note(self) -> CellOutput:
         """Return the output of the note, or a new one."""
         self.remove_note()
-        note, self._note = self._note, CellOutput()
+        note, self._note = self._note, CellOutput(self._note.copy_of)
         return note
 
     def give_up(self) -> None:
@@ -349,12 +351,12 @@ class RunDisplay:
             self._again.show(static)
             output.write_rest(run.record.table.printed.copy())
         else:
-            self._again = CellOutput(is_late=True)
+            self._again = CellOutput(self.view, is_late=True)
             outlets.clear()
             for repeat in self.earlier_outputs:
                 repeat()
             self.add_output()
-            outlets.show(static, raw=True)
+            outlets.show(self.view.as_copy(static), raw=True)
             output.write_rest(run._whole_output())
         terminal.stdout().flush()
 
@@ -425,6 +427,15 @@ def show_running(run: Run) -> None:
 def show_in_place_of_note(run: Run) -> bool:
     """Display a run that has ended in the output that its view has used meanwhile. Return False if there is none."""
     return any(live.is_in_cell(run) and live.replace_note() for live in tuple(_displayed))
+
+
+def copy_for_view(run: Run, bundle: dict[str, str]) -> dict[str, str]:
+    """Return the output of a run. The first one below its live view is the copy that the view hides."""
+    for live in displays_of(run):
+        if not (live.has_static_output or live.guard.has_failed):
+            live.has_static_output = True
+            return live.view.as_copy(bundle)
+    return bundle
 
 
 def _variable_of(run: Run) -> tuple[str, dict[str, Any]]:
@@ -554,13 +565,16 @@ def _final_results(run: AnyRun) -> dict[str, object]:
 class CellOutput:
     """An output of the current cell that can be replaced later, from any thread but not concurrently.
 
-    Notebooks are saved with it, so it is readable without a kernel.
+    Notebooks are saved with it, so it is readable without a kernel. It has no metadata: if an update changes that,
+    VS Code loses other outputs of the cell.
 
     Args:
+        copy_of: The live view that hides it.
         is_late: Whether it is only shown after the end of the cell, when other cells may be running.
     """
 
-    def __init__(self, *, is_late: bool = False) -> None:
+    def __init__(self, copy_of: View | None = None, *, is_late: bool = False) -> None:
+        self.copy_of = copy_of
         # The context identifies the cell for the kernel.
         self._cell = contextvars.copy_context()
         self._outlet = outlets.outlet_here()
@@ -588,23 +602,26 @@ class CellOutput:
         """Display the data by MIME type instead of the previous one.
 
         Args:
-            awaits: The view that replaces the output if the page is reloaded. See `View.offer_saved`.
+            awaits: The view that replaces the output if the page is reloaded. See `View.offer_saved`. It hides
+                the output from now on.
         """
-        metadata = None if awaits is None else awaits.awaited
         before, self._shown = self._shown, bundle
         if bundle == before:
             return
+        self.copy_of = awaits or self.copy_of
+        if self.copy_of is not None:
+            bundle = self.copy_of.as_copy(bundle, is_awaiting=awaits is not None)
         if self._handle is None:
             show = display if self._outlet is None else self._outlet.display
-            self._handle = self._cell.copy().run(partial(show, bundle, raw=True, metadata=metadata, display_id=True))
+            self._handle = self._cell.copy().run(partial(show, bundle, raw=True, display_id=True))
             return
         try:
             # Send it as an output of the cell that is currently running. Programs that execute notebooks ignore all
             # others.
-            self._handle.update(bundle, raw=True, metadata=metadata)
+            self._handle.update(bundle, raw=True)
         except LookupError:
             # ipykernel 7.0 identifies the cell by the context only.
-            self._cell.copy().run(self._handle.update, bundle, raw=True, metadata=metadata)
+            self._cell.copy().run(self._handle.update, bundle, raw=True)
 
     def show_run(
         self, run: Run, said: str = "", view: View | None = None, on_success: Callable[[], None] | None = None
@@ -616,7 +633,8 @@ class CellOutput:
         """
         begun = _bundle(run, said)
         if "text/html" in begun and not run.done:
-            begun["text/html"] += f"<div><small>{timing(_as_of())}</small></div>"
+            inner = begun["text/html"].removesuffix("</div>")
+            begun["text/html"] = f"{inner}<div><small>{timing(_as_of())}</small></div></div>"
         self.show(begun, view)
 
         def finish() -> None:
@@ -656,7 +674,6 @@ def _bundle(run: Run, said: str) -> dict[str, str]:
     text = {"text/plain": f"{said}: {bundle['text/plain']}"}
     if "text/html" not in bundle:
         return text
-    # The live view finds its static output by this class, and hides it.
     head = f'<div style="margin-top:8px">{without_math(escape(said))}</div>'
     html = f'<div class="mpreg-run-again">{head}{bundle["text/html"]}</div>'
     return text | {"text/html": html}

@@ -404,12 +404,28 @@ def _run(notebook: Notebook, run: str = "-1", *, only: str | None = None, cluste
     return part() if only and callable(part) else part
 
 
-@_command("graph")
-def _graph(notebook: Notebook) -> None:
-    """Draw the cells, and mark outdated ones. Arrows are the names that pass between them."""
+def _cell_number(word: str) -> int:
+    """Read `4`, or `[4]` as the graph lists it."""
+    digits = word.strip("[]")
+    if not digits.isdecimal():
+        raise argparse.ArgumentTypeError(f"{word!r} is not the number of a cell, such as 4")
+    return int(digits)
+
+
+@_command(
+    "graph",
+    forget=Parameter("NUMBER", read=_cell_number, takes_several=True),
+    examples={"%mpreg graph --forget 4 7": "after you have deleted the cells [4] and [7]"},
+)
+def _graph(notebook: Notebook, *, forget: Sequence[int] | None = None) -> None:
+    """Draw the cells, and mark outdated ones. Arrows are the names that pass between them.
+
+    Args:
+        forget: The numbers of cells that you have deleted. VS Code does not report that to the kernel
+    """
     from mpreg_lab.notebook.display.notebook_graph import show_notebook
 
-    show_notebook(notebook)
+    show_notebook(notebook, forget or ())
 
 
 @_command(

@@ -65,9 +65,9 @@ class _Handle:
         self._publisher = publisher
         self._name = name
 
-    def update(self, data: dict[str, str], *, raw: bool, metadata: Any) -> None:
+    def update(self, data: dict[str, str], *, raw: bool) -> None:
         assert raw
-        self._publisher.publish(data, metadata, transient={"display_id": self._name}, update=True)
+        self._publisher.publish(data, transient={"display_id": self._name}, update=True)
 
 
 def outlet_here() -> KernelOutlet | None:

@@ -14,7 +14,9 @@ import ipywidgets
 import traitlets
 from IPython.core.getipython import get_ipython
 
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.system import IN_BROWSER
+from mpreg_lab.view.reports.saved_copies import marked
 
 _IMPORT = re.compile(r'^import \{[^}]*\} from "\./(\w+\.js)";\n', re.MULTILINE)
 _EXPORT = re.compile(r"^export (?!default)", re.MULTILINE)
@@ -48,7 +50,7 @@ class View(anywidget.AnyWidget):
     alerts = traitlets.List(traitlets.Dict()).tag(sync=True)
     """The Alerts of its header."""
     _comm_id = traitlets.Unicode().tag(sync=True)
-    """The `model_id`, which anywidget hides from scripts. See slow_page.js."""
+    """The `model_id`, which anywidget hides from scripts. See slow_page.js and saved_output.js."""
     _code = traitlets.Instance(_Code, allow_none=True).tag(sync=True, **ipywidgets.widget_serialization)
     """Where loader.js finds the script and the style."""
     _esm: str
@@ -70,24 +72,30 @@ class View(anywidget.AnyWidget):
             name = browser.receive(lambda content: self._handle(self, content, []))
             self.add_traits(channel=traitlets.Unicode(name).tag(sync=True))
 
-    @property
-    def awaited(self) -> dict[str, Any]:
-        """The metadata of an output that `offer_saved` will replace."""
-        return {"mpreg_lab": {"awaits": self._comm_id}}
+    def as_copy(self, bundle: dict[str, str], *, is_awaiting: bool = False) -> dict[str, str]:
+        """Return the data of an output that this view hides while it is on the page.
+
+        Args:
+            is_awaiting: Whether `offer_saved` replaces the output.
+        """
+        if "text/html" not in bundle or is_in_nbval():  # Without our plugin, it would compare the mark.
+            return bundle
+        return bundle | {"text/html": marked(bundle["text/html"], self._comm_id, is_awaiting=is_awaiting)}
 
     def offer_saved(self, output: Callable[[], dict[str, str]]) -> None:
-        """Let a page that was reloaded replace the output with `awaited`. The kernel cannot update it any more.
+        """Let a page that was reloaded replace the output that is awaiting. The kernel cannot update it any more.
 
         Args:
             output: Returns the new data by MIME type. It is only called for such a page.
         """
         if self.comm is not None:
             self._saved_output = output
-            self.saved = {"name": self.model_id, "version": self.saved.get("version", 0) + 1}
+            self.saved = {"version": self.saved.get("version", 0) + 1}
 
     def _receive(self, widget: object, content: Any, buffers: object) -> None:
         if content == {"kind": "saved"} and self._saved_output is not None:
-            self.send({"kind": "saved", "data": self._saved_output()})
+            # It goes on awaiting, because that page misses later updates too.
+            self.send({"kind": "saved", "data": self.as_copy(self._saved_output(), is_awaiting=True)})
         elif content == {"kind": "code"}:
             with self.hold_sync():
                 self._esm, self._css = self._own_code

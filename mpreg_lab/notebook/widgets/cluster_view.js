@@ -7,8 +7,10 @@ import { ClusterPicture } from "./cluster_picture.js";
 import { moveSelection } from "./cluster_selection.js";
 import { ClusterUsage } from "./cluster_usage.js";
 import { createButton, element, setText } from "./dom.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import { createWhenReady, onChange, sendMessage } from "./notebook_page.js";
+import { hideSavedCopies } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
+import { followTheme } from "./theme.js";
 import { ViewInput } from "./view_input.js";
 
 /** @import * as messages from "./cluster_messages.d.ts" */
@@ -92,7 +94,7 @@ export class ClusterView {
     this.stopListening = onChange(model, ["scene", "load", "notice"], this.scheduleUpdate);
     model.on("comm_live_update", this.handleRestart);
     this.stopFollowingTheme = followTheme(this.root);
-    this.savedOutputs = hideSavedOutputs(this.root, "mpreg-cluster");
+    this.savedOutputs = hideSavedCopies(this.root, model);
     this.resizeObserver = new ResizeObserver(([entry]) => this.resize(entry.contentRect.width));
     this.resizeObserver.observe(this.main);
     this.update();

@@ -129,7 +129,7 @@ export class ItemTable {
   showFigures(figures) {
     const createFigure = (/** @type {ItemFigure} */ { step, image }) => {
       const caption = element("figcaption", {}, this.run.createStepLink(step));
-      return element("figure", {}, createRendered({ image, html: "", height_px: 0 }), caption);
+      return element("figure", {}, createRendered({ image, html: "", height_px: 0 }, this.run.root), caption);
     };
     redraw(this.figures, ...figures.map(createFigure));
   }

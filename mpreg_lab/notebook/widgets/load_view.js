@@ -2,9 +2,10 @@
 // The view of a load test. Python computes its texts and draws its charts, and adds the run of a request below.
 
 import { createButton, createTable, element, redraw, setText, statusMark } from "./dom.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
-import { keepSavedOutput } from "./saved_output.js";
+import { createWhenReady, onChange, sendMessage } from "./notebook_page.js";
+import { hideSavedCopies, keepSavedOutput } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
+import { followTheme } from "./theme.js";
 import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
@@ -77,7 +78,7 @@ function createLoadView(model, parent) {
     () => input.dispose(),
     onChange(model, ["state", "pictures"], () => input.afterPress(update)),
     followTheme(root),
-    hideSavedOutputs(root, "mpreg-load-test").show,
+    hideSavedCopies(root, model).show,
   ];
   return {
     dispose() {

@@ -2,9 +2,10 @@
 // One line with the progress of a wait. Python computes its texts (see view/summaries/progress.py), and adds the full view below.
 
 import { createButton, element, redraw, setText, showAlerts, statusMark } from "./dom.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
-import { keepSavedOutput } from "./saved_output.js";
+import { createWhenReady, onChange, sendMessage } from "./notebook_page.js";
+import { hideSavedCopies, keepSavedOutput } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
+import { followTheme } from "./theme.js";
 import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
@@ -112,7 +113,7 @@ function createLine(model, parent) {
     onChange(model, ["loop"], () => input.afterPress(showParts)),
     onChange(model, ["line", "alerts", "is_open", "stack"], () => input.afterPress(update)),
     followTheme(root),
-    hideSavedOutputs(root, "mpreg-wait").show,
+    hideSavedCopies(root, model).show,
   ];
   return {
     dispose() {

@@ -2,10 +2,10 @@
 // How results and errors are shown.
 
 import { createTable, element, redraw } from "./dom.js";
-import { withTheme } from "./notebook_page.js";
 import { SweepPlot } from "./sweep_chart.js";
 import { copyText, createExportTools } from "./table_tools.js";
 import { previewTitle } from "./text.js";
+import { withTheme } from "./theme.js";
 
 /** @import { Child } from "./dom.js" */
 /** @import { FailureDetail, Preview, Rendered, Result, RunDetail } from "./run_messages.d.ts" */
@@ -110,9 +110,10 @@ export function createError({ type_name, message, trace, origin }, others) {
  * The HTML comes from users and libraries. It is a page of its own without scripts, network access and links.
  *
  * @param {Pick<Rendered, "html" | "height_px" | "image">} rendered
+ * @param {HTMLElement} root The element of the view.
  * @param {number} most_px The greatest height of HTML.
  */
-export function createRendered({ html, height_px, image }, most_px = 380) {
+export function createRendered({ html, height_px, image }, root, most_px = 380) {
   if (!html) return element("img", { class: "mpreg-picture", src: image, alt: "The result" });
   const frame = element("iframe", {
     class: "mpreg-shown",
@@ -121,7 +122,7 @@ export function createRendered({ html, height_px, image }, most_px = 380) {
     title: "The result",
     style: `height:${Math.min(height_px, most_px)}px`,
   });
-  return withTheme(frame);
+  return withTheme(frame, root);
 }
 
 /** The figures and the last result of a run that has ended, below the tabs, unless its cell displays them. */
@@ -181,7 +182,9 @@ export function createResult(run, { name, key, preview, pictures, chart }) {
   const figures = pictures.flatMap((member) => {
     const fetched = run.panel.answerTo("result", member)?.result;
     if (!fetched?.image) return [];
-    return [element("figure", {}, createRendered(fetched), element("figcaption", {}, run.createStepLink(member)))];
+    return [
+      element("figure", {}, createRendered(fetched, run.root), element("figcaption", {}, run.createStepLink(member))),
+    ];
   });
   if (chart) {
     // The page has the chart, so it needs no kernel.

@@ -275,7 +275,7 @@ export class ResultsTab {
     /** @type {Child[]} */
     const parts = [];
     if (value?.image || value?.html) {
-      const shown = createRendered(value, TALLEST_HTML_PX);
+      const shown = createRendered(value, this.run.root, TALLEST_HTML_PX);
       shown.classList.toggle("mpreg-pixels", !value.is_rich);
       parts.push(shown);
     }

@@ -8,15 +8,16 @@ import { percent, TimelineTab } from "./chart_tabs.js";
 import { createButton, element, findAgain, redraw, setText, showAlerts, statusMark, withCode } from "./dom.js";
 import { GraphTab, pageWidth } from "./graph_tab.js";
 import { LatencyTab } from "./latency_tab.js";
-import { createWhenReady, followTheme, hideSavedOutputs, onChange, sendMessage } from "./notebook_page.js";
+import { createWhenReady, onChange, sendMessage } from "./notebook_page.js";
 import { LastResult } from "./results.js";
 import { ResultsTab } from "./results_tab.js";
-import { keepSavedOutput } from "./saved_output.js";
+import { hideSavedCopies, keepSavedOutput } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
 import { StepPanel } from "./step_panel.js";
 import { indexScene, mergeSteps, PROGRESS, runStatus } from "./steps.js";
 import { EventsTab, StepsTab } from "./table_tabs.js";
 import { capitalized, formatClock, formatTimeLeft } from "./text.js";
+import { followTheme } from "./theme.js";
 import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
@@ -258,7 +259,7 @@ export class RunView {
     model.on("msg:custom", this.handleMessage);
     model.on("comm_live_update", this.checkKernel);
     this.stopFollowingTheme = followTheme(this.root);
-    this.savedOutputs = hideSavedOutputs(this.root, "mpreg-run");
+    this.savedOutputs = hideSavedCopies(this.root, model);
     this.resizeObserver = new ResizeObserver(([entry]) => this.resize(entry.contentRect.width));
     this.resizeObserver.observe(this.main);
     this.selectTab("Graph");

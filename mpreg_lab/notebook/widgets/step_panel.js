@@ -320,7 +320,7 @@ export class StepPanel {
     let content;
     if (fetched && (fetched.html || fetched.image)) {
       const caption = element("div", { class: "mpreg-muted" }, previewTitle(fetched.preview));
-      content = [caption, createRendered(fetched)];
+      content = [caption, createRendered(fetched, this.run.root)];
     } else if (shown) {
       content = createPreview(shown);
     } else if (isReleased) {

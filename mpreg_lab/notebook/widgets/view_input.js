@@ -10,6 +10,7 @@ const VIEW_ATTRIBUTE = "data-mpreg-view";
 const SUPPRESS_SHORTCUTS = "data-lm-suppress-shortcuts";
 /** A page is not told of a release above a frame or a menu. */
 const LONGEST_PRESS_MS = 10_000;
+const SCROLL_KEY = /^(Arrow|Page|Home$|End$| $)/;
 
 export class ViewInput {
   /** @param {HTMLElement} root The element of the view. */
@@ -21,6 +22,7 @@ export class ViewInput {
     this.held = new Set();
     this.listening = new AbortController();
     root.setAttribute(VIEW_ATTRIBUTE, "");
+    root.addEventListener("keydown", (event) => this.keepKey(event), { signal: this.listening.signal });
     // On the window, these listeners come before those of JupyterLab.
     const options = { capture: true, signal: this.listening.signal };
     addEventListener("keydown", (event) => this.routeKey(event), options);
@@ -52,6 +54,32 @@ export class ViewInput {
    */
   routeKey(event) {
     this.root.toggleAttribute(SUPPRESS_SHORTCUTS, !isNotebookKey(event));
+  }
+
+  /**
+   * Keeps a key that the view has used from other hosts. VS Code acts on each one that reaches the window.
+   *
+   * @param {KeyboardEvent} event
+   */
+  keepKey(event) {
+    if (!isNotebookKey(event) && (event.defaultPrevented || this.hasDefaultAction(event))) event.stopPropagation();
+  }
+
+  /**
+   * Whether the browser types, clicks or scrolls in the view.
+   *
+   * @param {KeyboardEvent} event
+   */
+  hasDefaultAction({ key, target }) {
+    if (!(target instanceof Element)) return false;
+    if (target.matches("input, select, textarea")) return !/^(Escape|F\d+)$/.test(key);
+    if (target.matches("button, summary, a") && (key === "Enter" || key === " ")) return true;
+    if (!SCROLL_KEY.test(key)) return false;
+    for (let each = /** @type {Element | null} */ (target); each && each !== this.root; each = each.parentElement) {
+      const overflows = each.scrollHeight > each.clientHeight || each.scrollWidth > each.clientWidth;
+      if (overflows && /auto|scroll/.test(getComputedStyle(each).overflow)) return true;
+    }
+    return false;
   }
 
   /**

@@ -12,7 +12,16 @@ from typing import Any, Literal
 import msgspec
 
 from mpreg_lab.types import NodeName, StepName
-from mpreg_lab.view.formats.style import MARK_PATH, PALETTE, duration, function_colours, line, shorten, text_width
+from mpreg_lab.view.formats.style import (
+    MARK_PATH,
+    PALETTE,
+    duration,
+    function_colours,
+    ground_css,
+    line,
+    shorten,
+    text_width,
+)
 from mpreg_lab.view.summaries.joined_names import with_main_lines
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.stretches import has_dependencies, slowest, value_counts
@@ -365,13 +374,15 @@ INK = "#76808c"
 """Readable on light and dark backgrounds."""
 OVERHEAD_COLOUR = "#8c6d5a"
 """Differs from the colours of functions and of the other phases."""
-_DARK, _LIGHT = "#1b1f24", "#ffffff"
+_FAILED = PALETTE[StepStatus.FAILED]
 _STYLE = (
     f"text{{font:{_TEXT_PX:g}px system-ui,-apple-system,'Segoe UI',Roboto,'Noto Sans',sans-serif;fill:{INK}}}"
     f".g{{stroke:{INK};stroke-opacity:.25}}.b{{font-weight:600}}.r{{text-anchor:end}}.c{{text-anchor:middle}}"
     f".w{{stroke:{INK};stroke-opacity:.6;stroke-dasharray:2 3}}.t{{stroke-width:4;stroke-opacity:.55}}"
     f".p{{stroke-width:{_BAR}}}.k{{stroke:{INK};stroke-width:2}}"
     ".o{font-size:10px;text-anchor:end}.m{fill:none;stroke-width:2;stroke-linecap:round;stroke-linejoin:round}"
+    + ground_css("text")
+    + f".bad{{fill:{_FAILED.light.stroke}}}@media(prefers-color-scheme:dark){{.bad{{fill:{_FAILED.dark.stroke}}}}}"
 )
 _MARKED = (StepStatus.FAILED, StepStatus.RETRYING, StepStatus.CANCELLED)
 
@@ -539,7 +550,8 @@ def _draw_text(
         left, colour = x + _BAR + 2, shade.fill
     name = line(record.label(bar.step) or record.title(bar.step)) if bar.count == 1 else f"{bar.count:,} steps"
     if text_width(name, _TEXT_PX) < x + width - left - 3:
-        chart.add("text", name, x=left, y=top + 12, fill=ink_on(colour))
+        ink = ink_on(colour)
+        chart.add("text", name, x=left, y=top + 12, fill=ink, style=f"fill:{ink}")  # A rule beats the attribute.
 
 
 def _colours(record: RunRecord) -> dict[str, str]:
@@ -548,5 +560,6 @@ def _colours(record: RunRecord) -> dict[str, str]:
 
 def ink_on(colour: str) -> str:
     """Return black or white, whichever is readable on this #rrggbb colour."""
-    red, green, blue = (int(colour[i : i + 2], 16) for i in (1, 3, 5))
-    return _DARK if 0.299 * red + 0.587 * green + 0.114 * blue > 140 else _LIGHT
+    red, green, blue = (((int(colour[i : i + 2], 16) / 255 + 0.055) / 1.055) ** 2.4 for i in (1, 3, 5))
+    # At this luminance, both have a contrast of 4.6 to 1.
+    return "#000000" if 0.2126 * red + 0.7152 * green + 0.0722 * blue > 0.179 else "#ffffff"

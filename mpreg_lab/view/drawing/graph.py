@@ -19,6 +19,7 @@ from mpreg_lab.view.formats.style import (
     counted,
     duration,
     function_colours,
+    ground_css,
     line,
     shorten_end,
     state_css,
@@ -921,6 +922,7 @@ _STYLE = (
     f"rect.g{{fill:#fff}}.n{{font-size:{SUBLABEL_PX:g}px;fill:{INK}}}.r{{text-anchor:end}}"
     "@media(prefers-color-scheme:dark){rect.g{fill:#111}.n{fill:#9aa3ad}}"
 )
+_GROUND_STYLE = ground_css(".n") + ".s{opacity:.9}"
 _NOTE_PX = 24.0
 """The height of the note on the slowest line."""
 _DONE = PALETTE[StepStatus.DONE]
@@ -932,15 +934,24 @@ _LONG_CELL_STYLE = (
 )
 
 
-def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: Sequence[State] | None = None) -> str:
+def svg(
+    scene: Drawing,
+    record: RunRecord,
+    *,
+    title: str = "Workflow",
+    states: Sequence[State] | None = None,
+    has_ground: bool = True,
+) -> str:
     """Return a standalone SVG document, coloured by the states of the steps.
 
     Unless the scene is fitted to a page, it contains no times, nodes or ids, so equal states result in equal documents.
 
     Args:
         states: The state of each step. None: its status in the record.
+        has_ground: Whether it has a background of its own, and enough contrast with it.
     """
     states = shown_states(record) if states is None else states
+    style = _STYLE + _GROUND_STYLE * has_ground
     total = Counter(states)
     legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
     note = "" if scene.slowest is None else scene.slowest.text
@@ -964,7 +975,7 @@ def svg(scene: Drawing, record: RunRecord, *, title: str = "Workflow", states: S
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-top:g} {width} {height}">',
         f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
-        f"<style>{_STYLE}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}{_LONG_CELL_STYLE * is_long}</style>",
+        f"<style>{style}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}{_LONG_CELL_STYLE * is_long}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),

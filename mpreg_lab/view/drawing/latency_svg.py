@@ -79,7 +79,7 @@ def _draw_function(
         _draw_dots(chart, function, top + _DOTS_PX / 2, colour)
         top += _DOTS_PX
     if function.notes:
-        chart.add("text", ", ".join(function.notes), x=chart.left, y=top + 15, style=f"fill:{_FAILED}", fill=_FAILED)
+        chart.add("text", ", ".join(function.notes), x=chart.left, y=top + 15, class_="bad")
         top += ROW
     if scale is not None:
         _draw_mark_labels(chart, function, top + 12)

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from html import escape
 
 from mpreg_lab.view.formats.spreads import Spread
-from mpreg_lab.view.formats.style import shorten, text_width
+from mpreg_lab.view.formats.style import ground_css, shorten, text_width
 
 from .sweeps import ColourScale, Mark, SweepChart
 
@@ -19,9 +19,10 @@ _LEGEND = 26
 _TEXT_PX = 11
 _SPREAD_WIDTH, _SPREAD_HEIGHT = 56, 16
 _STYLE = (
+    f"{ground_css('text')}"
     "svg{--ink:#57606a;--mark:#0072b2;--bad:#c24e00;font:11px system-ui,sans-serif}"
     "@media(prefers-color-scheme:dark){svg{--ink:#b1bac4;--mark:#56b4e9;--bad:#f07a2b}}"
-    "text{fill:var(--ink)}.c{text-anchor:middle}.e{text-anchor:end}.b{font-weight:600}.g{stroke:#888;opacity:.25}"
+    ".c{text-anchor:middle}.e{text-anchor:end}.b{font-weight:600}.g{stroke:#888;opacity:.25}"
     ".m{fill:var(--mark)}.l{fill:none;stroke:var(--mark);stroke-width:2}.r{stroke:var(--ink)}"
     ".f{stroke:var(--bad);stroke-width:2}.n{fill:#888;opacity:.15}"
 )

@@ -78,11 +78,26 @@ _HUES = (
 """None is orange, red or brown: those are the colours of failures and retries."""
 
 
+def ground_css(labels: str) -> str:
+    """Return CSS rules that give an SVG image a background, and the text on it a colour to match.
+
+    An image cannot inherit `currentColor`, and has the theme of the system unless its page declares one. So only its
+    own background keeps it readable everywhere.
+
+    Args:
+        labels: The selector of that text.
+    """
+    return "".join(
+        f"@media(prefers-color-scheme:{theme}){{svg:root{{background:{ground}}}{labels}{{fill:{ink}}}}}"
+        for theme, ground, ink in (("light", "#fff", "#57606a"), ("dark", "#111", "#b1bac4"))
+    )
+
+
 def state_css(palette: Mapping[Any, Colours]) -> str:
     """Return CSS rules for the states in an SVG: `.done` for boxes, `.done-t` for text and `.done-m` for lines.
 
-    `.done-h` is for lines in the colour of the box. The colours are those of a light or a dark page. An image
-    follows the page around it.
+    `.done-h` is for lines in the colour of the box. The colours are those of a light or a dark page. See also
+    `ground_css`.
     """
 
     def rules(shades: Iterable[tuple[Any, Shade]]) -> str:

@@ -2,7 +2,7 @@
 
 Saved widget state would be large and need scripts. PNG images cannot be scaled or searched, and would need matplotlib.
 So images are SVG, in `<img>` elements, because untrusted notebooks remove inline SVG. The saved output has no style
-sheets, addresses or ids. What else differs between runs is marked with a class, so that nbval can ignore it.
+sheets or addresses. What else differs between runs is marked with a class, so that nbval can ignore it.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from itertools import count, islice, zip_longest
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
+from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.drawing.charts import FAULT_MARK, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
@@ -264,7 +265,9 @@ def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_rep
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
     is_fitted = is_timed or bool(outlook and loops_of(record))
-    drawing = svg(page_scene(record, page_px=_PAGE_PX if is_fitted else None), record, states=states)
+    scene = page_scene(record, page_px=_PAGE_PX if is_fitted else None)
+    # Without our plugin, nbval compares the picture with that of an earlier release.
+    drawing = svg(scene, record, states=states, has_ground=not is_in_nbval())
     if is_report and isinstance(record, ObservedRecord):
         # An image has no tooltips, and only these have the whole reason of a loop that has run in order.
         return f'<div style="margin-top:4px;overflow:auto">{" ".join(drawing.splitlines())}</div>'

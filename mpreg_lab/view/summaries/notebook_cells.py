@@ -29,11 +29,13 @@ class Todo(NamedTuple):
         ordered: These make the graph current, in this order.
         others: Further cells that have used old values, but pass nothing on.
         is_incomplete: Whether the notebook has had more cells than are followed.
+        may_be_deleted: Whether the front end does not report the deletion of cells.
     """
 
     ordered: Sequence[int]
     others: Sequence[int]
     is_incomplete: bool = False
+    may_be_deleted: bool = False
 
     def texts(self) -> list[str]:
         """Return a line for each list that has cells, and one if they may lack some."""
@@ -43,6 +45,8 @@ class Todo(NamedTuple):
             for label, numbers in lists.items()
             if numbers
         ]
+        if texts and self.may_be_deleted:
+            texts.append("If you have deleted one of them: %mpreg graph --forget NUMBER")
         if self.is_incomplete:
             texts.append("Too many cells: the oldest ones are not followed")
         return texts
