@@ -190,10 +190,12 @@ def run_html(
     time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     first_line = f"<b>{escape(head)}</b>{time}{alerts_html(alerts(record)) if has_additions else ''}"
+    # Without our plugin, nbval compares the picture with that of an earlier release. A plan has no other additions.
+    has_ground = has_additions or not (begun or is_in_nbval())
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
-        _graph(record, outlook, is_timed=has_additions, is_report=rich) if steps else "",
+        _graph(record, outlook, is_timed=has_additions, is_report=rich, has_ground=has_ground) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
@@ -259,15 +261,16 @@ def graph_html(record: RunRecord) -> str:
     return f"<div>{escape(headline(record))} {timing(took(record))}</div>{graph}"
 
 
-def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_report: bool = False) -> str:
+def _graph(
+    record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_report: bool = False, has_ground: bool = True
+) -> str:
     states = outlook.states if outlook else shown_states(record)
     names = record.table.names[:50]
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
     is_fitted = is_timed or bool(outlook and loops_of(record))
     scene = page_scene(record, page_px=_PAGE_PX if is_fitted else None)
-    # Without our plugin, nbval compares the picture with that of an earlier release.
-    drawing = svg(scene, record, states=states, has_ground=not is_in_nbval())
+    drawing = svg(scene, record, states=states, has_ground=has_ground)
     if is_report and isinstance(record, ObservedRecord):
         # An image has no tooltips, and only these have the whole reason of a loop that has run in order.
         return f'<div style="margin-top:4px;overflow:auto">{" ".join(drawing.splitlines())}</div>'
