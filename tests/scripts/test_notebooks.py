@@ -9,6 +9,7 @@ import pytest
 from nbformat.v4 import new_code_cell, new_markdown_cell, new_notebook, new_output
 from nbval.plugin import get_sanitize_patterns
 
+from mpreg_lab.view.reports.saved_copies import marked
 from scripts.notebooks import WIDGET_VIEW, execute, main, normalised, problems, text_of
 
 ROOT = Path(__file__).parents[2]
@@ -56,6 +57,13 @@ def test_a_widget_loses_its_id_and_keeps_what_can_be_read():
 
     assert data[WIDGET_VIEW] == {"model_id": "", "version_major": 2, "version_minor": 0}
     assert data["text/html"] == "<p>done</p>"
+
+
+def test_the_copy_of_a_view_loses_the_id_of_its_widget():
+    html = '<div class="mpreg-run-static"><section class="mpreg-added"><img src=""></section></div>'
+    output = new_output("display_data", data={"text/html": marked(html, "8b1f")})
+
+    assert normalised(new_notebook(cells=[code("run", output)])).cells[0].outputs[0].data["text/html"] == html
 
 
 def test_pieces_of_one_stream_are_merged_and_others_are_not():

@@ -41,7 +41,7 @@ def saved(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     updates: list[str] = []
 
     class Handle:
-        def update(self, bundle: dict[str, str], *, raw: bool, metadata: object) -> None:
+        def update(self, bundle: dict[str, str], *, raw: bool) -> None:
             updates.append(bundle["text/plain"])
 
     monkeypatch.setattr("mpreg_lab.notebook.display.run_display.display", lambda *_, **__: Handle())
