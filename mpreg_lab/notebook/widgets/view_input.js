@@ -72,7 +72,7 @@ export class ViewInput {
    */
   hasDefaultAction({ key, target }) {
     if (!(target instanceof Element)) return false;
-    if (target.matches("input, select, textarea")) return !/^(Escape|F\d+)$/.test(key);
+    if (target.matches("input, select, textarea")) return !/^(Escape|F\d+|Control|Shift|Alt|Meta)$/.test(key);
     if (target.matches("button, summary, a") && (key === "Enter" || key === " ")) return true;
     if (!SCROLL_KEY.test(key)) return false;
     for (let each = /** @type {Element | null} */ (target); each && each !== this.root; each = each.parentElement) {
