@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
@@ -83,7 +84,7 @@ class NotebookFrontend:
         return True
 
     def output_of_run(self, run: Run, bundle: dict[str, str]) -> dict[str, str]:
-        if notebook_shell() is None:
+        if f"{__name__}.display.run_display" not in sys.modules:  # There are no live views, and perhaps no IPython.
             return bundle
         from .display.run_display import copy_for_view
 

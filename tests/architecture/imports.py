@@ -224,6 +224,7 @@ SEES_ONLY = {
         "errors",
         "browser",
         "system",
+        "support.timed_output",  # Under nbval, a view does not mark its saved copy.
         "view",
         "workflow.record",
         "workflow.steps.text",

@@ -15,7 +15,6 @@ from itertools import count, islice, zip_longest
 from typing import TYPE_CHECKING
 from urllib.parse import quote
 
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.drawing.charts import FAULT_MARK, timeline_svg, when
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
@@ -156,6 +155,7 @@ def run_html(
     outlook: Outlook | None = None,
     is_folded: bool = False,
     has_additions: bool = False,
+    has_ground: bool = False,
     variables: SavedVariables | None = None,
     figures: Sequence[str] = (),
 ) -> str:
@@ -171,6 +171,7 @@ def run_html(
         is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
         has_additions: Whether the graph has times, and results have charts. Otherwise, the HTML is that of 0.7.0.
             `testing.saved_outputs` hides the difference from nbval.
+        has_ground: Whether the graph has a background of its own also without the additions.
         variables: The list of variables, and the charts of further fan-outs.
         figures: See `run_page`.
 
@@ -190,8 +191,8 @@ def run_html(
     time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
     first_line = f"<b>{escape(head)}</b>{time}{alerts_html(alerts(record)) if has_additions else ''}"
-    # Without our plugin, nbval compares the picture with that of an earlier release. A plan has no other additions.
-    has_ground = has_additions or not (begun or is_in_nbval())
+    # Without our plugin, nbval compares the picture with that of an earlier release.
+    has_ground |= has_additions
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
