@@ -224,12 +224,12 @@ SEES_ONLY = {
         "errors",
         "browser",
         "system",
-        "support.timed_output",  # Under nbval, a view does not mark its saved copy.
         "view",
         "workflow.record",
         "workflow.steps.text",
         "workflow.model",
         "types",
+        "support.timed_output",  # Under nbval, a view does not mark its saved copy.
     ),
     "examples": ("__init__", "examples"),
 }
