@@ -88,6 +88,9 @@ def _divided(read: ReadCell, with_options: set[int]) -> DividedCell | None:
         staying=[each.node.lineno for each, judgement in judgements.items() if judgement.must_stay],
         has_own_setup=has_own_setup(texts_of(namespace)),
     )
+    for each in flow.here[: flow.rules.here]:
+        if each.node.lineno not in division.reasons and has_work(each.node):
+            read.cell.plain_lines.update(range(each.node.lineno, (each.node.end_lineno or 0) + 1))
     stretch = division.stretch()
     if not stretch or stretch[0].node.lineno > flow.here[flow.rules.here - 1].node.lineno:
         return None

@@ -20,7 +20,7 @@ from mpreg_lab.cells.workflows.rewriting import import_ahead
 from mpreg_lab.cells.workflows.shared_tables import SharedTable
 from mpreg_lab.client.placement import Placements
 from mpreg_lab.earlier_cells import seeded_generators
-from mpreg_lab.errors import MpregError
+from mpreg_lab.errors import MpregError, NotationError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, running_cluster
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, names_of_cell
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
@@ -55,6 +55,7 @@ class WorkflowCell:
     Attributes:
         ignores_options, replacements, whole_lines: See `parse`.
         needed: See `Resumption`.
+        plain_lines: The lines that could be steps, but stay in the notebook. They raise their own errors, as steps do.
         continues: The cell of which it is a part. None: it is a whole cell.
     """
 
@@ -68,6 +69,7 @@ class WorkflowCell:
         self.replacements = Replacements()
         self.whole_lines = frozenset[int]()
         self.needed: Collection[str] = ()
+        self.plain_lines: set[int] = set()
         self.continues: BuiltCell | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
@@ -90,6 +92,7 @@ class WorkflowCell:
         part.variables = self.variables
         part.doubts = self.doubts
         part.needed = self.needed
+        part.plain_lines = self.plain_lines
         part.replacements = self.replacements
         part.whole_lines = self.whole_lines
         part.left_out = self.left_out
@@ -106,7 +109,9 @@ class WorkflowCell:
         try:
             yield
         except (MpregError, KeyboardInterrupt) as error:
-            raise displayed_as(error, error_lines(error, self.text, self.lines)) from None
+            is_own = isinstance(error, NotationError) and error.line in self.plain_lines
+            raised = (is_own and error.__cause__) or error
+            raise displayed_as(raised, error_lines(error, self.text, self.lines)) from None
 
 
 class ReadCell(NamedTuple):

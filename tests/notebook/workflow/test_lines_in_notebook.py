@@ -271,7 +271,7 @@ def test_the_lines_above_a_write_know_what_an_earlier_cell_has_registered(notebo
     "call", ["sales.drop_duplicate()", "sales.n.uniq()", "np.linalg.nrom(sales)", "[np.sqr(n) for n in sales.n]"]
 )
 def test_a_misspelt_method_above_a_write_gets_the_error_of_python(notebook, call):
-    with pytest.raises(NotationError, match=r"raised AttributeError: .* has no attribute"):
+    with pytest.raises(AttributeError, match="has no attribute"):
         execute(notebook, f"sales = pd.DataFrame({{'n': store.load()}})\nx = {call}\nstore.save(x)")
 
 
@@ -527,7 +527,7 @@ def test_nothing_is_written_below_a_failure_above_a_write(notebook, tmp_path, mo
 
     for failing in ("sales.amount.astype(int)", "square(None)"):
         for writing in ("sales.to_csv('published.csv')", "published(sales)"):
-            with pytest.raises((TypeError, NotationError)):
+            with pytest.raises((TypeError, ValueError)):
                 execute(notebook, f"x = {failing}\n{writing}\nstore.save(1)")
     assert list(tmp_path.iterdir()) == []
 
