@@ -62,6 +62,7 @@ from mpreg_lab.workflow.steps.step_options import VALUES
 from .addresses import Addresses
 from .arguments import argument_payloads, check_arguments, check_wholly, have_plain_arguments, keeping
 from .blocking import wait_async
+from .captured import note_sent, sent_before, thread_limits
 from .history import Runs
 from .placement import Placements
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
@@ -209,7 +210,7 @@ class AsyncClient:
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
         check_timeout(timeout)
-        objects = await self.connect_for(workflow, timeout, uses_earlier=bool(plan.earlier))
+        objects = await self.connect_for(workflow, timeout, uses_earlier=bool(plan.earlier), context=context)
         return self.start(
             plan, started, context, timeout=timeout, waits=waits, listed=listed, lazy=lazy, objects=objects
         )
@@ -233,22 +234,25 @@ class AsyncClient:
             return False
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
-        if self._functions is not None and not self._functions.is_current(plan.workflow.steps):
+        objects = sent_before(context, plan.workflow.steps)
+        if objects is None and self._functions is not None and not self._functions.is_current(plan.workflow.steps):
             return False
         earlier = len(started)
         try:
-            self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy)
+            self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy, objects=objects or {})
         except (ConnectionLostError, CannotTravelError):
             # `begin` handles both: it connects to another node, or names the argument that cannot be pickled.
             del started[earlier:]
             return False
         return True
 
-    def call_now(self, step: Step, *, waits: bool, started: list[SingleCall] | None = None) -> SingleCall | None:
+    def call_now(
+        self, step: Step, *, waits: bool, started: list[SingleCall] | None = None, context: CallerContext | None = None
+    ) -> SingleCall | None:
         """Call a function without a run, on any thread. Return None if that is not possible: see `begin_now`.
 
         Args:
-            waits: See `begin`.
+            waits, context: See `begin`.
             started: Receives the call before it starts, so that an interrupt of this method can cancel it.
         """
         started = [] if started is None else started
@@ -257,24 +261,28 @@ class AsyncClient:
         if peer is None or not (is_over_socket or self._session.is_direct) or references(step):
             return None
         check_arguments((step,))
-        if self._functions is not None and not self._functions.is_current((step,)):
+        objects = sent_before(context, (step,))
+        if objects or (objects is None and self._functions is not None and not self._functions.is_current((step,))):
             return None
         self.check_room()
+        context = context or CallerContext()
         if is_over_socket:
-            return self._send_call(step, started, waits=waits, is_trusted=peer.connection.trusted)
+            return self._send_call(step, started, context, waits=waits, is_trusted=peer.connection.trusted)
         if not (waits or self._share_values):
             args, kwargs = copied_arguments(step.args, step.kwargs)
             step = Step(step.name, step.function, args, kwargs)
         call = SingleCall(self._session.next_id(), step, partial(call_soon, self._session.loop, self._session.cancel))
         call.on_end(partial(contexts.pop, call.id, None))
-        context = contexts[call.id] = CallerContext()
+        contexts[call.id] = context
         if context.depends_on_libraries:
             self.check_assigned(context, (step,))
         started.append(call)
         self._session.start_call(call)
         return call
 
-    def _send_call(self, step: Step, started: list[SingleCall], *, waits: bool, is_trusted: bool) -> SentCall | None:
+    def _send_call(
+        self, step: Step, started: list[SingleCall], context: CallerContext, *, waits: bool, is_trusted: bool
+    ) -> SentCall | None:
         memo = None if waits else SubmittedMemo()  # A pickle only refers to the memory of an array.
         (arguments,), shared = argument_payloads((step,), memo, StepName, self._may_share, are_pickled=True)
         if shared:
@@ -283,7 +291,6 @@ class AsyncClient:
             arguments.pack()
         except CannotTravelError:
             return None  # A run names the argument.
-        context = CallerContext()
         if context.depends_on_libraries:
             self.check_assigned(context, (step,))
         cancel = partial(call_soon, self._session.loop, self._session.cancel)
@@ -565,7 +572,9 @@ class AsyncClient:
             )
             workflow, steps = plan.workflow, plan.workflow.steps
             is_call = not listed and len(steps) == 1 and workflow.cell is None  # Any number of them may follow.
-            shares = {} if self._processors is None or is_call else self._processors.for_plan(plan)
+            shares = (
+                {} if self._processors is None or is_call else self._processors.for_plan(plan, thread_limits(context))
+            )
             local = LocalRun(plan, run.record, values, shares) if peer.connection.carries_objects else None
             if local is None:
                 stripped = tuple(msgspec.structs.replace(step, args=(), kwargs={}) for step in steps)
@@ -655,16 +664,18 @@ class AsyncClient:
             )
 
     async def connect_for(
-        self, workflow: Workflow, timeout_s: float | None, *, uses_earlier: bool
+        self, workflow: Workflow, timeout_s: float | None, *, uses_earlier: bool, context: CallerContext | None = None
     ) -> Mapping[FunctionName, Callable[..., Any]]:
         """Refresh the functions and connect. The step with the fewest retries limits the connection attempts.
 
         Returns:
             See `LocalFunctions.refresh`.
         """
-        objects: Mapping[FunctionName, Callable[..., Any]] = {}
-        if self._functions is not None:
-            objects = await self._functions.refresh(workflow, self, uses_earlier=uses_earlier)
+        objects = sent_before(context, workflow.steps)
+        if objects is None:
+            functions = self._functions
+            objects = {} if functions is None else await functions.refresh(workflow, self, uses_earlier=uses_earlier)
+            note_sent(context, workflow.steps, objects)
         if timeout_s is None:
             await self._connect_patiently(workflow)
             return objects

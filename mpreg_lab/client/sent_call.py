@@ -88,6 +88,11 @@ class SentCall(SingleCall):
         record.apply(self._changes)
         return record
 
+    @property
+    def changes(self) -> RecordChanges | None:
+        """What `record` is built from."""
+        return self._changes
+
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""
         # In an empty context, because the current one is not that of the caller, and may belong to a step.

@@ -23,10 +23,10 @@ class Processors:
     def __init__(self) -> None:
         self._count = usable_processors()
 
-    def for_plan(self, plan: Plan) -> dict[str, Share]:
-        """Return the shares of the steps of a workflow, by their names."""
+    def for_plan(self, plan: Plan, limits: Limits | None = None) -> dict[str, Share]:
+        """Return the shares of the steps of a workflow, by their names. By default, with this thread's limits."""
         count = self.within(_jobs_of(plan.workflow))
-        return _shares(graph_of_plan(plan, count), count)
+        return _shares(graph_of_plan(plan, count), count, limits)
 
     def for_items(self, line: str, items: int, n_jobs: int | None) -> dict[str, Share]:
         """Return the shares of the items of a loop, by the names of their steps."""
@@ -47,10 +47,11 @@ class GrowingShares:
     depends on timing, and their shares must not.
     """
 
-    def __init__(self, processors: Processors, workflow: GrowingWorkflow) -> None:
+    def __init__(self, processors: Processors, workflow: GrowingWorkflow, limits: Limits | None = None) -> None:
         self._workflow = workflow
         self._count = processors.within(_jobs_of(workflow))
-        self._limits = limits_here()  # Another thread adds the fan-outs, and OpenMP has a limit for each thread.
+        # Another thread adds the fan-outs, and OpenMP has a limit for each thread.
+        self._limits = limits_here() if limits is None else limits
         self._lists = lists_of(workflow.fan_outs)
 
     def of_single_steps(self) -> dict[str, Share]:

@@ -9,6 +9,7 @@ from functools import partial
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.captured import thread_limits
 from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.shares import GrowingShares
@@ -72,7 +73,7 @@ class GrowingRun(OpenRun):
         self._fitted_groups = len(self._whole.groups)
         self._later_shares = None
         if client.aio._processors is not None:
-            self._later_shares = GrowingShares(client.aio._processors, self._whole)
+            self._later_shares = GrowingShares(client.aio._processors, self._whole, thread_limits(context))
             self._shares |= self._later_shares.of_single_steps()
         self._lengths: dict[StepName, CallFuture] = {}
         """The calls that describe lists. The lists themselves are not sent to this process."""
@@ -200,7 +201,8 @@ class GrowingRun(OpenRun):
         if (length := self._lengths.get(fan_out.items)) is None:
             line = self._record.cell and self._record.cell.of(fan_out.items)
             arguments = Ref(fan_out.items, run=self), fan_out.variables, bool(line and line.lists_for)
-            length = self._lengths[fan_out.items] = self._submitter.submit_call(described_items, arguments, {})
+            length = self._submitter.submit_call(described_items, arguments, {}, context=self._context)
+            self._lengths[fan_out.items] = length
             length.on_end(self._changes.set)
         if not length.done():
             return None
@@ -219,15 +221,16 @@ def start_growing(
     stand_in: Callable[[Step], Step] | None = None,
     *,
     listed: bool = True,
+    context: CallerContext | None = None,
 ) -> Future[Run]:
     """Start a workflow in a thread, because this waits for the cluster. The caller can be on any event loop.
 
     Args:
-        earlier, fresh, stand_in: See GrowingRun.
+        earlier, fresh, stand_in, context: See GrowingRun.
         listed: Whether to add the run to the history.
     """
     started: Future[Run] = Future()
-    context = CallerContext()
+    context = context or CallerContext()
 
     def start() -> None:
         try:

@@ -160,25 +160,29 @@ class Starter(Submitter):
             self.loop.call_soon(runs[0].limit, timeout)
         return runs[0]
 
-    def call_now(self, step: Step, *, waits: bool, started: list[SingleCall] | None = None) -> SingleCall | None:
+    def call_now(
+        self, step: Step, *, waits: bool, started: list[SingleCall] | None = None, context: CallerContext | None = None
+    ) -> SingleCall | None:
         """Make a call without a run. Return None if that is not possible. See AsyncClient.call_now."""
         if self.placements.places and self.placements.called_by(step.function, (*step.args, *step.kwargs.values())):
             return None  # Only a run knows resources.
         # After a fork, this process has no thread that would pass on the answer.
         can_call = self.loop.alive and not step.cache and self.open_run() is None
-        return self.aio.call_now(step, waits=waits, started=started) if can_call else None
+        return self.aio.call_now(step, waits=waits, started=started, context=context) if can_call else None
 
-    async def start_async(self, workflow: Workflow, timeout: float | None = None, **options: bool) -> Run:
+    async def start_async(
+        self, workflow: Workflow, timeout: float | None = None, context: CallerContext | None = None, **options: bool
+    ) -> Run:
         """Async variant of `start`, for a workflow that does not grow."""
         if self.fit_workflow is not None and isinstance(workflow, Workflow) and not self.loop.here:
             await in_a_thread(partial(self.fit_workflow, workflow, None))
         workflow = self._placed(workflow)
+        context = context or CallerContext()
         if (open_run := self.open_run()) is not None:
-            add = partial(self._add_workflow, open_run, workflow, timeout, CallerContext(), "submit()", waits=False)
+            add = partial(self._add_workflow, open_run, workflow, timeout, context, "submit()", waits=False)
             if (added := await in_a_thread(add)) is not None:
                 return added
         started: list[Run] = []
-        context = CallerContext()
         try:
             if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
                 await self._awaited(self.aio.begin(workflow, timeout, started, context, **options))

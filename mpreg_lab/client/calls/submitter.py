@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from mpreg_lab.client.arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
+from mpreg_lab.client.captured import Captured, sent_before
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions, place_on_nodes
@@ -188,6 +189,7 @@ class Submitter:
         kwargs: dict[str, Any],
         options: Mapping[str, Any] | None = None,
         after: Sequence[CallFuture] = (),
+        context: CallerContext | None = None,
     ) -> CallFuture:
         """Call a function without waiting for it. As with other executors, the future raises all errors."""
         needs = futures_in((*args, *kwargs.values()) if kwargs else args)
@@ -219,7 +221,7 @@ class Submitter:
                 step = self.placements.for_callees(step, callees)
             if after:
                 step = replace(step, after=tuple([ref for ref in map(_reference, after) if type(ref) is Ref]))
-            self._add_call(future, with_futures_as_references(step) if needs else step, waits=waits)
+            self._add_call(future, with_futures_as_references(step) if needs else step, context, waits=waits)
         except KeyboardInterrupt:
             future.cancel()
             raise
@@ -241,9 +243,9 @@ class Submitter:
         """Return the options of a call, with `cache` if the cluster caches all steps."""
         return {"cache": True, **options} if self.caches and not options.get("always_run") else options
 
-    def _add_call(self, future: CallFuture, step: Step, *, waits: bool) -> None:
+    def _add_call(self, future: CallFuture, step: Step, context: CallerContext | None, *, waits: bool) -> None:
         self.loop.check_not_here("submit()")
-        aio, context = self.aio, CallerContext()
+        aio, context = self.aio, context or CallerContext()
         is_plain = not step.kwargs and are_plain(step.args) and Ref not in map(type, step.args)
         refs = () if is_plain and not step.after else references(step)
         if not is_plain:
@@ -251,7 +253,7 @@ class Submitter:
         if any(ref.run is None for ref in refs):
             validate(Workflow((step,)))  # It names the reference.
         step, kept = self._by_name(step) if waits else (step, None)
-        if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()"):
+        if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()", context=context):
             step, kept, is_plain = with_sent_functions(_unchecked_plan(step), objects).workflow.steps[0], None, False
         if context.depends_on_libraries:
             aio.check_assigned(context, (step,))
@@ -371,7 +373,7 @@ class Submitter:
         """
         self.loop.check_not_here(doing, waits=waits)
         check_arguments(plan.workflow.steps)
-        objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing)
+        objects = self._prepare(plan.workflow.steps, uses_earlier=bool(plan.earlier), doing=doing, context=context)
         if context.depends_on_libraries:
             self.aio.check_assigned(context, with_sent_functions(plan, objects).workflow.steps)
         note_functions(run, plan.workflow.steps)
@@ -560,16 +562,20 @@ class Submitter:
     # --- for both ---
 
     def _prepare(
-        self, steps: Sequence[Step], *, uses_earlier: bool, doing: str
+        self, steps: Sequence[Step], *, uses_earlier: bool, doing: str, context: CallerContext | None = None
     ) -> Mapping[FunctionName, Callable[..., Any]]:
         """Connect, and send the functions of the steps if necessary. Return those that must be sent with the steps."""
         aio = self.aio
         functions = aio._functions
         if self.loop.alive and aio._session.is_connected:
             aio.check_room()
-            if functions is None or functions.is_current(steps, uses_earlier=uses_earlier):
+            if (objects := sent_before(context, steps)) is not None:
+                return objects
+            # `connect_for` notes the functions in a captured context.
+            is_new = isinstance(context, Captured)
+            if functions is None or (not is_new and functions.is_current(steps, uses_earlier=uses_earlier)):
                 return {}
-        return self.call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier), doing)
+        return self.call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier, context=context), doing)
 
     def _capture(self, steps: Sequence[Step], payloads: Sequence[Payload]) -> None:
         """Pickle arguments now if they will be pickled at all. The caller can then modify them."""
