@@ -208,7 +208,8 @@ class RemoteWatch(StatusWatch):
 
     def status(self) -> ClusterStatus:
         nodes = sorted(map(self._as_stopped, self.other_nodes(())), key=lambda node: node.name)
-        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes))
+        queued = sum(node.queued for node in nodes if node.heard)
+        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes), queued=queued)
 
     def _as_stopped(self, node: NodeStatus) -> NodeStatus:
         """Mark a node that was stopped, and only goes on coordinating its runs."""
@@ -339,6 +340,7 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         cpu_share=message.cpu_share,
         steps_per_s=message.steps_per_s,
         shares_process=message.shares_process,
+        queued=message.queued,
     )
 
 

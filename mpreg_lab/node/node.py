@@ -195,6 +195,7 @@ class Node:
             observers=run_observers,
         )
         self.sender.runs = self.runs
+        self.runs.on_queued = self._got_busy
         self.losing: Callable[[NodeName], str] = lambda _: ""
         """Called with the name of a node before the node, or the connection to it, is given up. Returns the reason."""
         self.stopped = False
@@ -341,7 +342,7 @@ class Node:
     def _is_busy(self) -> bool:
         """Whether any step is waiting or running."""
         load = self.calls.load
-        return load.running + load.waiting > 0
+        return load.running + load.waiting > 0 or self.runs.queued > 0
 
     def _condition(self) -> Watched:
         """The current status of this node."""
@@ -356,6 +357,7 @@ class Node:
             load.ended,
             load.late + self.runs.late,
             **self.memory.use_per_node()._asdict(),
+            queued=self.runs.queued,
         )
 
     # --- messages ---

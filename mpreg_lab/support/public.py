@@ -67,10 +67,10 @@ MEMBERS = {
     "protocol.messages.Member": "functions generation name process resources slots url version",
     "transport.tls.Tls": "ca cert key",
     "view.cluster_status.Belief": "ALIVE LEFT LOST SUSPECTED",
-    "view.cluster_status.ClusterStatus": "faults kind name nodes notice running state states",
+    "view.cluster_status.ClusterStatus": "faults kind name nodes notice queued running state states",
     "view.cluster_status.NodeStatus": """
-        beliefs connected cpu_share ended functions heard late life memory_bytes memory_limit_bytes name resources
-        results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
+        beliefs connected cpu_share ended functions heard late life memory_bytes memory_limit_bytes name queued
+        resources results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
     """,
     # Calls and loops
     "client.calls.futures.CallFuture": """

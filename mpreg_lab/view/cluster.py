@@ -510,7 +510,7 @@ def cluster_load(status: ClusterStatus) -> ClusterLoad:
         text = shorten(summary.line(node.name), TEXT_ROOM, SUBLABEL_PX)
         nodes.append(NodeLoad(text, summary.words(node.name), min(1.0, node.running / node.slots), steps))
     running, waiting = sum(node.running for node in status.nodes), sum(node.waiting for node in status.nodes)
-    return ClusterLoad(_load(running, waiting, "step"), nodes, usage_table(status))
+    return ClusterLoad(_load(running, waiting + status.queued, "step"), nodes, usage_table(status))
 
 
 # --- the saved view -----------------------------------------------------------------------------------------------

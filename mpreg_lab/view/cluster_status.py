@@ -81,6 +81,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
             unknown: it is only measured while the cluster is watched.
         steps_per_s: How many of its steps have ended per second in that time.
         shares_process: Whether it runs in the process of a program, perhaps with other nodes.
+        queued: The number of steps of the runs that it coordinates, which are ready and have not been sent to a node.
     """
 
     name: NodeName
@@ -102,6 +103,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     cpu_share: float | None = None
     steps_per_s: float | None = None
     shares_process: bool = False
+    queued: int = 0
 
     @property
     def speaks(self) -> bool:
@@ -140,6 +142,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
         can_pause: Whether nodes can be paused.
         can_fault: Whether faults can be injected into links.
         notice: What the user should know besides, such as why an adaptive cluster does not shrink.
+        queued: The number of steps that are ready and have not been sent to a node, in all runs.
     """
 
     name: str
@@ -151,6 +154,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     can_pause: bool = False
     can_fault: bool = False
     notice: str = ""
+    queued: int = 0
 
     __dir__ = public_dir
 
@@ -199,10 +203,11 @@ class ClusterStatus(msgspec.Struct, frozen=True):
                 spilled_bytes=0,
                 cpu_share=None,
                 steps_per_s=None,
+                queued=0,
             )
             for node in self.nodes
         )
-        return msgspec.structs.replace(self, nodes=tuple(idle))
+        return msgspec.structs.replace(self, nodes=tuple(idle), queued=0)
 
     def thinking(self, name: str, *beliefs: Belief) -> tuple[NodeName, ...]:
         """Return the nodes that currently see a node in one of these states."""

@@ -150,6 +150,10 @@ class ClientRuns:
         self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock, self._waiting)
         self._offering = False
         self._faults: tuple[FaultNote, ...] = ()
+        self.fault_listeners: list[Callable[[FaultNote], object]] = []
+        """Called with each fault that is recorded, also if no run is active."""
+        self.on_queued: Callable[[], object] = lambda: None
+        """Called when steps begin to wait for a slot, a limit or a rate."""
         self._stopped = False
         self.late = 0
         """The number of outcomes that were discarded, because they came too late or twice."""
@@ -178,6 +182,13 @@ class ClientRuns:
     def are_needed(self) -> bool:
         """Whether a client has a run here, or an answer that it has not confirmed."""
         return bool(self._served or self._answered)
+
+    @property
+    def queued(self) -> int:
+        """The number of steps that are ready, and wait here for a slot, a limit or a rate."""
+        with self._lock:
+            runs = {run.id: run for waiting in self._waiting.values() for run in waiting.values()}
+            return sum([run.queued for run in runs.values() if not run.over])
 
     def begin(self, peer: Peer, submit: Submit, send: Callable[[Message], None] | None = None) -> None:
         """Run a workflow for the other end of a connection.
@@ -210,6 +221,8 @@ class ClientRuns:
             self._faults = lasting((*self._faults, fault))
             for served in list(self._served.values()):
                 served.run.note(fault)
+        for listener in tuple(self.fault_listeners):
+            listener(fault)
 
     def forget_faults(self, nodes: Collection[NodeName]) -> None:
         """Do not record the faults of these nodes with later runs."""
@@ -623,7 +636,10 @@ class ClientRuns:
 
     def _wait_for_slot(self, run: EntryRun) -> None:
         for demand in run.demands:
-            self._waiting.setdefault(demand, {}).setdefault(run.id, run)
+            runs = self._waiting.setdefault(demand, {})
+            if not runs:
+                self.on_queued()
+            runs.setdefault(run.id, run)
 
     def _slots_are_free(self) -> None:
         # Later, because the current run registers its waiting steps only after it has processed all events.

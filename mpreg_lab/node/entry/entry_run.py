@@ -359,6 +359,11 @@ class EntryRun:
         # At its `n_jobs` or in a pause, a run must not make others wait behind it. Its scheduler goes on by itself.
         return self._scheduler.open_demands
 
+    @property
+    def queued(self) -> int:
+        """The number of steps that are ready and have not been sent."""
+        return sum(map(len, self._scheduler.queues))
+
     def use_slots(self, demand: Demand, most: int) -> bool:
         """Place up to `most` steps that wait for a slot. Return False if all nodes that can run them are busy."""
         if demand not in self.demands:

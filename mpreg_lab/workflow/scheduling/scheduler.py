@@ -28,7 +28,7 @@ from __future__ import annotations
 
 import heapq
 import sys
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence, Sized
 from itertools import chain
 from operator import sub
 from typing import Any, cast
@@ -211,6 +211,11 @@ class RunScheduler:
     def demands(self) -> Mapping[Demand, Iterable[int]]:
         """The steps that wait for a free slot, by their demand."""
         return self._ready_steps.queues
+
+    @property
+    def queues(self) -> Iterable[Sized]:
+        """The same steps, to count them."""
+        return self._ready_steps.queues.values()
 
     @property
     def open_demands(self) -> Collection[Demand]:
