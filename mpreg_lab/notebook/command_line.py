@@ -38,13 +38,13 @@ def identifier(text: str) -> str:
 
 
 def seconds(text: str) -> float:
-    """Seconds, more than 0."""
-    return _number(text, lambda value: 0 < value < float("inf"), "a number of seconds")
+    """Seconds, more than 0. They can have a unit, as in `500ms`."""
+    return _number(text, lambda value: 0 < value < float("inf"), "a number of seconds", is_time=True)
 
 
 def delay(text: str) -> float:
     """Seconds, 0 or more."""
-    return _number(text, lambda value: 0 <= value < float("inf"), "a number of seconds, 0 or more")
+    return _number(text, lambda value: 0 <= value < float("inf"), "a number of seconds, 0 or more", is_time=True)
 
 
 def share(text: str) -> float:
@@ -77,11 +77,14 @@ def names(text: str) -> list[str]:
     return [name.strip() for name in text.split(",") if name.strip()]
 
 
-def _number(text: str, accepts: Callable[[float], bool], expected: str) -> float:
+def _number(text: str, accepts: Callable[[float], bool], expected: str, *, is_time: bool = False) -> float:
     try:
         value = float(text)
     except ValueError:
-        value = float("nan")
+        from mpreg_lab.view.formats.durations import nanoseconds_of  # `%load_ext` imports no views.
+
+        nanoseconds = nanoseconds_of(text) if is_time and ":" not in text else None
+        value = float("nan") if nanoseconds is None else nanoseconds / 1e9
     if not accepts(value):
         raise argparse.ArgumentTypeError(f"{text!r} is not {expected}")
     return value
@@ -103,6 +106,7 @@ class Parameter(NamedTuple):
         nargs: As in argparse: "" for one word, "?" for at most one, "*" or "+" for several.
         name: The name of the parameter.
         takes_several: Whether an option takes one or more words, and gives a list.
+        repeats: Whether an option with one word can be given several times, and gives a list.
     """
 
     placeholder: str = ""
@@ -115,6 +119,7 @@ class Parameter(NamedTuple):
     name: str = ""
     default: Any = None
     takes_several: bool = False
+    repeats: bool = False
 
     def convert(self, word: str) -> Any:
         """Return the value of a word. Raises argparse.ArgumentTypeError if it is not allowed."""
@@ -197,6 +202,7 @@ class Command:
         commands: The commands that may appear on the line, separated by semicolons. The function is given all words
             that are not options of its own.
         on_mistake: Replaces the errors about the words of a line, which could repeat a secret.
+        instead: Our options, by what other tools call them.
         parameters: What differs from PARAMETERS.
 
     Attributes:
@@ -214,9 +220,11 @@ class Command:
         more: Callable[[], str] | None = None,
         commands: Mapping[str, Command] | None = None,
         on_mistake: str = "",
+        instead: Mapping[str, str] | None = None,
         **parameters: Parameter,
     ) -> None:
         self.on_mistake = on_mistake
+        self.instead = instead or {}
         self.magic = magic
         self.function = function
         self.examples = examples or {}
@@ -356,6 +364,7 @@ class _Parser(argparse.ArgumentParser):
     def __init__(self, command: Command) -> None:
         super().__init__(prog=command.magic, add_help=False, allow_abbrev=False)
         self._on_mistake = command.on_mistake
+        self._instead = command.instead
         self._flags = [flag for option in command.options for flag in option.flags]
         for argument in command.arguments:
             if command.commands and not argument.flags:
@@ -366,6 +375,7 @@ class _Parser(argparse.ArgumentParser):
             how: dict[str, Any] = {"type": argument.convert}
             if argument.flags:
                 how |= {"dest": argument.name} | ({"nargs": "+", "action": "extend"} if argument.takes_several else {})
+                how |= {"action": "append"} if argument.repeats else {}
             else:
                 how |= {"metavar": argument.placeholder} | ({"nargs": argument.nargs} if argument.nargs else {})
             self.add_argument(*(argument.flags or (argument.name,)), default=argument.default, **how)
@@ -378,6 +388,8 @@ class _Parser(argparse.ArgumentParser):
         near = difflib.get_close_matches(unknown[0], self._flags, 1) if unknown and unknown[0].startswith("-") else []
         if "--jobs" in self._flags and unknown and _MEANS_JOBS.match(unknown[0]):
             near = ["--jobs"]
+        if ours := next(filter(None, (self._instead.get(word.partition("=")[0]) for word in unknown)), None):
+            near = [ours]
         hint = f" Did you mean {near[0]}?" if near else ""
         raise MagicError(f"{self.prog}: {message}.{hint} {self.prog} --help lists the options")
 
