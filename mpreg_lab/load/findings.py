@@ -3,39 +3,51 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
-from typing import NamedTuple
+from collections import Counter
 
 from mpreg_lab.view.formats.style import counted, duration, line, listed
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import FaultKind, RunStatus
 
 from .plan import MOST_IN_FLIGHT, Limit
-from .statistics import NOT_SENT, RANKS, LevelFigures, Measurement, StepTimes
+from .search import bounds
+from .statistics import NOT_SENT, RANKS, LevelFigures, Measurement
+from .verdict import Bottleneck, bottleneck, names_text
 
 _LEVELS_OFF = 0.9
 """Throughput levels off at the first level that reaches this share of the best."""
 _FALLS = 0.75
-_KEEPS_UP = 0.95
-_QUEUES = 0.1
-"""A queue is worth naming if it is this share of the latency."""
-_IN_STEPS = 0.3
-"""If the steps account for less than this share of the latency, the rest is worth naming."""
-
-
-class Bottleneck(NamedTuple):
-    """The step that costs requests most, and how: "queue", "transit" or "function"."""
-
-    step: str
-    cause: str
+_REACHED = 0.95
 
 
 def finding(measured: Measurement) -> str:
-    """Return the result in a few sentences: throughput, where requests wait, failures, and the limits."""
-    levels = measured.levels
-    if not levels:
+    """Return the result in a few sentences: throughput, the bottleneck and the limits. Many failures come first."""
+    if not measured.levels:
         return measured.ending
-    sentences = [measured.ending, _throughput(levels), _place(levels[-1]), _failures(measured), _generator(levels)]
-    return " ".join(filter(None, [*sentences, _limits(measured)]))
+    found = bottleneck(measured.busiest)
+    is_answered = any(each.calls > each.errors for each in measured.levels)
+    cause = found.text if found is not None and is_answered else ""
+    figures = [_capacity(measured) if measured.plan.searches else _throughput(measured), cause]
+    failures = [_failures(measured), _restarts(measured)]
+    sentences = [
+        measured.ending,
+        "The cluster is gone: all its nodes are down." * (measured.is_cluster_gone and bool(measured.failed)),
+        *([*failures, *figures] if has_many_failures(measured) else [*figures, *failures]),
+        _generator(measured, found),
+        measured.unapplied,
+        _limits(measured),
+    ]
+    return " ".join(filter(None, sentences))
+
+
+def has_many_failures(measured: Measurement) -> bool:
+    """Whether a level has so many failures that its other figures say little."""
+    return any(each.has_many_failures for each in measured.judged)
+
+
+def has_failed(measured: Measurement) -> bool:
+    """Whether a test that has come to its end must not be shown as a success."""
+    found_nothing = measured.plan.searches and measured.best is None
+    return has_many_failures(measured) or found_nothing or bool(misses(measured))
 
 
 def per_second(rate: float) -> str:
@@ -56,16 +68,17 @@ def share_text(part: int, whole: int) -> str:
     return f"{percent:.1f}".removesuffix(".0") + "%"
 
 
-def _throughput(levels: Sequence[LevelFigures]) -> str:
+def _throughput(measured: Measurement) -> str:
+    levels = sorted(measured.levels, key=lambda each: each.level.amount)
     best, last = max(each.calls_per_s for each in levels), levels[-1]
     if not best:
         return "No request was answered."
     if last.level.rate is not None:
-        return _kept_up(levels)
-    if len(levels) == 1:
+        return _kept_up(measured)
+    if levels[0].level == last.level:
         return f"Throughput is {per_second(best)} per second with {last.level}."
     knee = next(each for each in levels if each.calls_per_s >= _LEVELS_OFF * best)
-    if knee is last:
+    if knee.level == last.level:
         return f"Throughput still rises at {last.level}, to {per_second(best)} per second."
     if last.calls_per_s < _FALLS * best:
         peak = next(each for each in levels if each.calls_per_s == best)
@@ -74,77 +87,85 @@ def _throughput(levels: Sequence[LevelFigures]) -> str:
     return f"Throughput levels off at {per_second(best)} per second from {knee.level}."
 
 
-def _kept_up(levels: Sequence[LevelFigures]) -> str:
-    behind = next((at for at, each in enumerate(levels) if each.calls_per_s < _KEEPS_UP * each.level.amount), None)
+def _kept_up(measured: Measurement) -> str:
+    levels = measured.levels
+    # The end of a spike has the backlog of its peak, so a rate counts as kept if it ever was.
+    kept = {each.level for each in levels if each.is_kept}
+    behind = min((each for each in levels if each.level not in kept), key=lambda each: each.level.amount, default=None)
     if behind is None:
-        return f"Throughput keeps up with {levels[-1].level}."
-    reached = f"{per_second(levels[behind].calls_per_s)} of {levels[behind].level}"
-    if behind == 0:
-        return f"Throughput reaches only {reached}."
-    return f"Throughput keeps up with {levels[behind - 1].level}, but reaches only {reached}."
+        return f"Throughput keeps up with {max(kept, key=lambda level: level.amount)}."
+    if behind.calls_per_s < _REACHED * behind.level.amount or not behind.growth_per_s:
+        shortfall = f"reaches only {per_second(behind.calls_per_s)} of {behind.level}"
+    else:
+        shortfall = f"falls behind {behind.level}"
+    lower = max((level for level in kept if level.amount < behind.level.amount), key=lambda x: x.amount, default=None)
+    text = f"Throughput {shortfall}." if lower is None else f"Throughput keeps up with {lower}, but {shortfall}."
+    if behind.growth_per_s:
+        text += f" That is overload: the backlog grows by {per_second(behind.growth_per_s)} per second."
+    if measured.plan.is_spike and behind is not levels[-1] and behind.is_complete and behind.growth_per_s:
+        text += f" Its last request ended {duration(behind.drained_s)} after the level."
+    return text
 
 
-def bottleneck(figures: LevelFigures) -> Bottleneck | None:
-    """Return where the requests of a level lose their time. None: not in their steps."""
-    steps = {name: times for name, times in figures.steps.items() if times.calls}
-    if not steps or not figures.mean_s:
-        return None
-    queued = max(steps.values(), key=lambda times: times.queued_s / times.calls)
-    if queued.queued_s / queued.calls >= _QUEUES * figures.mean_s:
-        # A brief step can be the one in the queue, while another has the slots of its nodes.
-        rivals = {name: times for name, times in steps.items() if times.nodes & queued.nodes or times is queued}
-        return Bottleneck(_longest(rivals), "queue")
-    answers = max(1, figures.calls - figures.errors)
-    ran_s = sum(times.ran_s for times in steps.values()) / answers
-    travel_s = sum(times.travel_s for times in steps.values()) / answers
-    if max(ran_s, travel_s) < _IN_STEPS * figures.mean_s:
-        return None
-    if travel_s > ran_s:
-        return Bottleneck(max(steps, key=lambda name: steps[name].travel_s), "transit")
-    return Bottleneck(_longest(steps), "function")
-
-
-def _longest(steps: Mapping[str, StepTimes]) -> str:
-    return max(steps, key=lambda name: steps[name].ran_s)
-
-
-def nodes_text(times: StepTimes) -> str:
-    """Name the first nodes on which a step has run."""
-    return listed((line(node, 30) for node in sorted(times.nodes)), 3)
-
-
-def _place(figures: LevelFigures) -> str:
-    if figures.calls == figures.errors:
+def probe_text(measured: Measurement, figures: LevelFigures) -> str:
+    """Return whether a level meets the limits, and else what it misses. Empty while that is open."""
+    if not figures.is_complete:
         return ""
-    found = bottleneck(figures)
-    if found is None:
-        return "Most of the time goes into passing requests and answers, not into the work."
-    times = figures.steps[found.step]
-    step = f"{line(times.function, 60)} on {nodes_text(times)}"
-    if found.cause == "queue":
-        return f"Requests wait for {step}."
-    if found.cause == "transit":
-        return f"Requests lose most time in transit to and from {step}."
-    return f"Requests hardly queue, and spend most time in {step}."
+    missed = [limit.text for limit in figures.missed(measured.plan.limits)]
+    if measured.plan.searches:
+        if figures.passes(measured.plan.limits):
+            return "✓"
+        if not figures.is_kept:
+            missed.insert(0, "failures" if figures.has_many_failures else "overload")
+    return f"✕ {listed(missed, 2)}" if missed else "✓"
+
+
+def _capacity(measured: Measurement) -> str:
+    plan = measured.plan
+    low, high = bounds(plan, measured.levels)
+    wanted = " and ".join(limit.text for limit in plan.limits if limit.figure != "calls_per_s")
+    within = f" within {wanted}" if wanted else ""
+    if not low:
+        return "" if high is None else f"No rate is kept{within}, not even {high:,g} per second."
+    if high is None or measured.status is not RunStatus.DONE or measured.ending:
+        return f"The capacity{within} is at least {low:,g} per second."
+    return f"The capacity{within} is {low:,g} per second, and {high:,g} is too much."
 
 
 def _failures(measured: Measurement) -> str:
-    failed = measured.failed
+    levels = measured.judged
+    failed = sum((Counter(figures.failures) for figures in levels), Counter[str]())
     if not failed:
         return ""
     kinds = listed((f"{count:,} {line(outcome, 40)}" for outcome, count in failed.most_common()), 3)
-    return f"{share_text(failed.total(), measured.calls)} of the requests failed: {kinds}."
+    return f"{share_text(failed.total(), sum(each.calls for each in levels))} of the requests failed: {kinds}."
 
 
-def _generator(levels: Sequence[LevelFigures]) -> str:
-    limited = [str(each.level) for each in levels if each.is_generator_limited]
-    if not limited:
+def _restarts(measured: Measurement) -> str:
+    restarts = [fault.nodes[0] for fault in measured.faults if fault.kind is FaultKind.RENEW]
+    if not restarts:
         return ""
-    return f"With {listed(limited, 3)}, the load generator was the limit, so the cluster may take more."
+    how_often = f" {len(restarts)} times" * (len(restarts) > 1)
+    return (
+        f"A timeout restarted {names_text(set(restarts))}{how_often}, to stop a step that would not end. "
+        "That also delays other requests, or fails them. A longer timeout avoids it."
+    )
+
+
+def _generator(measured: Measurement, found: Bottleneck | None) -> str:
+    """Name the levels that the generator has limited, unless the verdict has said that or explains it."""
+    limited = [each for each in measured.judged if each.is_generator_limited]
+    if not limited or (found is not None and found.cause in ("generator", "gil", "processors")):
+        return ""
+    levels = listed((str(each.level) for each in limited), 3)
+    return f"With {levels}, the load generator was the limit, so the cluster may take more."
 
 
 def _limits(measured: Measurement) -> str:
     limits = measured.plan.limits
+    if measured.plan.searches:
+        missed = missed_limits(measured) if measured.best is not None else []
+        return f"That misses {' and '.join(missed)}." if missed else ""
     if not limits:
         return ""
     wanted = " and ".join(limit.text for limit in limits)
@@ -152,20 +173,27 @@ def _limits(measured: Measurement) -> str:
     meeting = [each for each in complete if not each.missed(limits)]
     if not meeting:
         return f"No {'level' if len(complete) == len(measured.levels) else 'complete level'} meets {wanted}."
-    highest = meeting[-1].level
-    lower = [str(each.level) for each in complete if each.level.amount < highest.amount and each.missed(limits)]
+    highest = max((each.level for each in meeting), key=lambda level: level.amount)
+    lower = [str(each.level) for each in complete if each.level.amount <= highest.amount and each.missed(limits)]
     but = f", but not {listed(lower, 3)}" if lower else ""
     return f"The highest level that meets {wanted} is {highest}{but}."
 
 
+def _missed(measured: Measurement) -> list[tuple[LevelFigures, Limit]]:
+    if measured.plan.searches and measured.status is not RunStatus.DONE:
+        return []
+    complete = [figures for figures in measured.judged if figures.is_complete]
+    return [(figures, limit) for figures in complete for limit in figures.missed(measured.plan.limits)]
+
+
+def missed_limits(measured: Measurement) -> list[str]:
+    """Return the limits that a complete level has missed, as they were written."""
+    return list({limit.text: None for _, limit in _missed(measured)})
+
+
 def misses(measured: Measurement) -> list[str]:
     """Return a line for each limit that a complete level has missed, with its figure."""
-    return [
-        f"{figures.level}: {_value_text(figures, limit)} misses {limit.text}"
-        for figures in measured.levels
-        if figures.is_complete
-        for limit in figures.missed(measured.plan.limits)
-    ]
+    return [f"{each.level}: {_value_text(each, limit)} misses {limit.text}" for each, limit in _missed(measured)]
 
 
 def _value_text(figures: LevelFigures, limit: Limit) -> str:
@@ -182,7 +210,9 @@ def notes(measured: Measurement) -> list[str]:
     if any(figures.has_too_few(rank) for figures in levels for rank in RANKS):
         found.append("* Too few requests: p50 needs 5, p95 needs 20, and p99 needs 100.")
     for limit in measured.plan.limits:
-        few = [str(each.level) for each in levels if limit.figure == "latency" and each.has_too_few(limit.rank)]
+        few = [
+            str(each.level) for each in measured.judged if limit.figure == "latency" and each.has_too_few(limit.rank)
+        ]
         if few and measured.status is not RunStatus.RUNNING:
             found.append(f"With {listed(few, 3)}, {limit.text} is judged on too few requests. Give more seconds.")
     if measured.failed:

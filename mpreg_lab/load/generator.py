@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, suppress
 from functools import partial
@@ -22,22 +22,24 @@ from mpreg_lab.client.calls.submitter import collecting
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import BaseCluster
-from mpreg_lab.cluster.faults import Action, Playing
+from mpreg_lab.cluster.faults import Action, Playing, note
+from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import LoadTestError, OverloadedError
 from mpreg_lab.support.loop_thread import LoopThread, uninterrupted
 from mpreg_lab.view.cluster_status import NodeState
-from mpreg_lab.view.formats.style import counted, duration, line
+from mpreg_lab.view.formats.style import counted, duration, line, listed
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus
 from mpreg_lab.workflow.steps.masking import Mask
 
+from .machine import MachineGauge, Reading
 from .marks import Marks
-from .plan import MOST_IN_FLIGHT, MOST_REQUESTS, Level, LoadPlan, requests_at
-from .requests import Request, Task
+from .plan import FIRST_TRIES, MOST_IN_FLIGHT, MOST_REQUESTS, Level, LoadPlan, requests_at
+from .requests import Request, Sender, Task
+from .search import next_probe, probe_seconds
 from .statistics import NOT_SENT, OK, TIMEOUT, Example, LevelFigures, LevelTally, Measurement, Requests, Series
 
-_FIRST_TRIES = 20
 _FIRST_TRIES_S = 10.0
-"""The test ends if so many requests fail before one succeeds, or if they fail for so long."""
+"""The test also ends if its first requests fail for so long."""
 _FIRST_SENDING_S = 120.0
 """The time for sending a first request. The nodes may have to receive functions, and import their modules."""
 _AFTER_FAILURE_S = 0.01
@@ -67,6 +69,7 @@ class LoadTest:
     def __init__(
         self,
         cluster: BaseCluster | Client,
+        sender: Sender,
         name: str,
         task_for: Callable[[int], Task],
         plan: LoadPlan,
@@ -77,7 +80,8 @@ class LoadTest:
         self._slots = max(1, sum(node.slots for node in status.nodes if status.states[node.name] is NodeState.UP))
         self._plan = plan.for_slots(self._slots)
         self._cluster, self._name, self._task_for, self._script = cluster, name, task_for, script
-        self._cleanup = cleanup
+        self._sender, self._cleanup = sender, cleanup
+        self._gauge = _gauge_of(cluster)
         self._marks = Marks(status, partial(self._stop_soon, RunStatus.FAILED, "The cluster was stopped."))
         self.requests = Requests()
         self.ended = runtime.Event()
@@ -93,8 +97,17 @@ class LoadTest:
         self._status, self._ending = RunStatus.DONE, ""
         self._numbers = count()
         self._origin_s = self._ended_s = math.inf
-        self._levels: tuple[tuple[LevelFigures, ...], LevelTally | None] = (), None
-        """The levels that have ended, and the one in progress. Other threads read both at once."""
+        self._levels: tuple[tuple[LevelFigures, ...], tuple[LevelTally, ...]] = (), ()
+        """The levels that have ended, and those in progress. Other threads read both at once."""
+        self._readings: dict[LevelTally, Reading] = {}
+        self._tasks: set[asyncio.Task[object]] = set()
+        self._taken: tuple[int, Task] | None = None
+        """The next request, if it had to be known in advance."""
+        self._end_of_data: Exception | None = None
+        self._fastest_s = math.inf
+        self._uncounted = 0
+        """The answers before the first level."""
+        self._unapplied = ""
         self._cancelled: set[Run] = set()
         self._graph: RunRecord | None = None
         self._slowest: Example | None = None
@@ -103,6 +116,8 @@ class LoadTest:
     def start(self) -> None:
         """Send the first request. The load waits for `proceed`, so that opening a view does not disturb it."""
         self._marks.follow(self._cluster, self._cleanup)
+        if self._gauge is not None:
+            self._gauge.follow(self._cleanup)
         self._start_loop()
 
     @uninterrupted
@@ -133,15 +148,25 @@ class LoadTest:
             plain_wait(self.ended, 2 * _CANCELLED_S)  # The function that gives the arguments may block.
             if self._playing is not None:
                 self._playing.stop()
+                self._check_faults(self._playing)
+
+    def _check_faults(self, playing: Playing) -> None:
+        """Fail the test if a fault could not be applied, and name those that were never due."""
+        texts = [f"{line(note(action, 0).text)} at {at_s:g} s" for at_s, action in playing._script]
+        if late := texts[len(playing._errors) :]:
+            self._unapplied = f"The test ended before these faults were due: {listed(late, 3)}."
+        errors = [f"{text} ({line(error, 200)})" for text, error in zip(texts, playing._errors, strict=False) if error]
+        if errors and self.error is None:
+            self._status, self._ending = RunStatus.FAILED, f"A planned fault could not happen: {listed(errors, 2)}."
+            self.error = LoadTestError(f"a planned fault of the load test could not happen: {listed(errors, 2)}")
 
     def measurement(self) -> Measurement:
         """Return the figures so far."""
         has_ended = self.ended.is_set()
         origin_s = self._origin_s
         now_s = max(0.0, min(self._ended_s, runtime.monotonic()) - origin_s)
-        levels, tally = self._levels
-        if tally is not None and (figures := tally.figures(now_s)).calls:
-            levels += (figures,)
+        levels, tallies = self._levels
+        levels += tuple([figures for tally in tallies if (figures := self._figures(tally, now_s)).calls])
         faults = [replace(each, now_s=max(0.0, each.now_s - origin_s)) for each in self._marks.notes.copy()]
         return Measurement(
             self._name,
@@ -150,13 +175,24 @@ class LoadTest:
             self._ending,
             now_s,
             levels,
-            None if tally is None else tally.level,
+            tallies[-1].level if tallies else None,
             self._series.points(now_s, has_ended=has_ended),
             tuple(sorted((each for each in faults if each.now_s <= now_s), key=lambda each: each.now_s)),
             self._graph,
             self._slowest,
             tuple(self._failures.copy().values()),
+            self._unapplied,
+            self._marks.is_cluster_gone,
         )
+
+    def _figures(self, tally: LevelTally, now_s: float, *, is_final: bool = False) -> LevelFigures:
+        figures = tally.figures(now_s, is_exact=is_final)
+        assert figures.account is not None
+        began_s = self._origin_s + tally.began_s
+        account = replace(figures.account, nodes=self._marks.nodes_between(began_s, began_s + figures.seconds))
+        if self._gauge is not None and (first := self._readings.get(tally)) is not None:
+            account = replace(account, machine=self._gauge.use_since(first, is_idle=is_final and tally.is_complete))
+        return replace(figures, account=account)
 
     def _stop_soon(self, status: RunStatus, ending: str) -> None:
         if self._loop is not None:
@@ -168,11 +204,14 @@ class LoadTest:
         """End the test early, unless it is ending."""
         if self._ending or self._ended_s < math.inf:
             return
+        self._note_ending(status, ending, error)
+        if self._work is not None:
+            self._work.cancel()
+
+    def _note_ending(self, status: RunStatus, ending: str, error: Exception | None = None) -> None:
         self._status, self._ending = status, ending
         if status is RunStatus.FAILED:
             self.error = error or LoadTestError(f"the load test has ended early. {ending}")
-        if self._work is not None:
-            self._work.cancel()
 
     async def _run(self) -> None:
         collecting.set(None)  # An open run of the caller must not receive the requests.
@@ -183,7 +222,7 @@ class LoadTest:
                 if not self._work.cancelled() and isinstance(error := self._work.exception(), Exception):
                     self._stop(RunStatus.FAILED, f"The test has failed with {type(error).__name__}.", error)
             self._ended_s = runtime.monotonic()
-            self._end_level(is_complete=False)
+            self._end_levels(self._levels[1])
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CANCELLED_S):
                     for run in tuple(self._cancelled):
@@ -197,45 +236,119 @@ class LoadTest:
 
     async def _all_levels(self) -> None:
         plan = self._plan
-        if not await self._first_request():
-            return
+        if plan.requests is None or plan.warm_up_s:
+            if not await self._first_request():
+                return
+        elif (taken := self._take()) is not None:
+            self._taken = taken
+            self.is_refused = True
+            await self._sender.send_functions(taken[1])
+            self.is_refused = False
         self.is_tried.set()
         await self._may_load.wait()
+        try:
+            guess_per_s = await self._warm_up()
+            self._origin_s = runtime.monotonic()
+            if self._script:
+                self._playing = self._cluster.faults.play(self._script)  # type: ignore[union-attr]  # See `prepare`.
+            for level, seconds in self._planned(guess_per_s):
+                await self._level(level, seconds)
+            await self._drain()
+        finally:
+            for task in self._tasks:
+                task.cancel()
+            await self._drain()
+        self._end_levels(self._levels[1])
+        self._note_end_of_data()
+
+    async def _warm_up(self) -> float:
+        """Return a throughput that the cluster has had."""
+        plan, began_s, self._uncounted = self._plan, runtime.monotonic(), 0
         if plan.warm_up_s:
             # As many at once as there are slots, so that each node gets work, and no queue builds up.
-            await self._apply(plan.levels[-1], plan.warm_up_s, self._slots)
-        self._origin_s = runtime.monotonic()
-        if self._script:
-            self._playing = self._cluster.faults.play(self._script)  # type: ignore[union-attr]  # `prepare` has checked
+            level = max(plan.levels, key=lambda each: each.amount, default=Level(self._slots))
+            await self._apply(level, plan.warm_up_s, None)
+            await self._drain()
+        took_s = runtime.monotonic() - began_s
+        return self._uncounted / took_s if self._uncounted and took_s else 1 / max(self._fastest_s, 1e-6)
+
+    def _planned(self, guess_per_s: float) -> Iterator[tuple[Level, float]]:
+        """Yield each level with its seconds, when the last one has ended."""
+        plan = self._plan
+        while plan.searches and self._end_of_data is None:
+            if (probe := next_probe(plan, self._levels[0], guess_per_s, self._fastest_s)) is None:
+                return
+            yield probe, probe_seconds(plan, probe, self._fastest_s)
         for level in plan.levels:
-            began_s = runtime.monotonic() - self._origin_s
-            if began_s >= plan.budget_s:
+            if self._end_of_data is not None:
+                return
+            if runtime.monotonic() - self._origin_s >= plan.budget_s:
                 self._ending = f"The work is slow, so the levels from {level} on were left out."
                 return
-            self._levels = self._levels[0], LevelTally(plan, level, self.requests, began_s)
-            await self._apply(level, plan.level_s, MOST_IN_FLIGHT)
-            self._end_level(is_complete=True)
+            yield level, plan.seconds_of(level)
 
-    def _end_level(self, *, is_complete: bool) -> None:
-        levels, tally = self._levels
-        if tally is not None:
-            figures = tally.figures(runtime.monotonic() - self._origin_s, is_exact=True, is_complete=is_complete)
-            self._levels = (*levels, figures) if figures.calls else levels, None
+    async def _level(self, level: Level, seconds: float) -> None:
+        reading = None if self._gauge is None else self._gauge.read(is_idle=not self._plan.is_spike)
+        began_s = runtime.monotonic() - self._origin_s
+        tally = LevelTally(self._plan, level, self.requests, began_s, seconds, self._fastest_s)
+        if reading is not None:
+            self._readings[tally] = reading
+        self._levels = self._levels[0], (*self._levels[1], tally)
+        await self._apply(level, seconds, tally)
+        if level.rate is None:
+            await self._drain()
+        tally.close(runtime.monotonic() - self._origin_s)
+        if not self._plan.is_spike:
+            await self._drain()
+            self._fastest_s = tally.fastest_s
+            self._end_levels((tally,))
+
+    def _end_levels(self, tallies: Iterable[LevelTally]) -> None:
+        now_s = runtime.monotonic() - self._origin_s
+        ended = [self._figures(tally, now_s, is_final=True) for tally in tallies]
+        self._levels = (*self._levels[0], *[figures for figures in ended if figures.calls]), ()
+
+    def _take(self) -> tuple[int, Task] | None:
+        """Return the number and the task of the next request. None: the data has ended."""
+        if self._taken is not None:
+            taken, self._taken = self._taken, None
+            return taken
+        if self._end_of_data is not None:
+            return None
+        number = next(self._numbers)
+        try:
+            return number, self._task_for(number)
+        except (IndexError, StopIteration) as error:
+            self._end_of_data = error  # The requests in flight are still counted.
+            return None
+
+    def _note_end_of_data(self) -> None:
+        error = self._end_of_data
+        if isinstance(error, IndexError):  # It can be a mistake too.
+            self._note_ending(RunStatus.FAILED, "The data has ended with an IndexError.", error)
+        elif error is not None and self._levels[0]:
+            self._note_ending(RunStatus.DONE, "The data has ended.")
+        elif error is not None:
+            self._note_ending(RunStatus.FAILED, "The data has ended before the first level. Give more, or no warm-up.")
 
     async def _first_request(self) -> bool:
         """Make one request at a time until one succeeds. Otherwise, end the test and return False."""
         until_s, tries = runtime.monotonic() + _FIRST_TRIES_S, 0
-        while tries < _FIRST_TRIES and runtime.monotonic() < until_s:
+        while tries < FIRST_TRIES and runtime.monotonic() < until_s:
+            if (taken := self._take()) is None:
+                break
             tries += 1
-            request = Request(self._task_for(next(self._numbers)))
+            request = Request(taken[1], self._sender)
             failure = await self._make(request, None)
             if failure is None:
                 self._failures.clear()
+                self._fastest_s = runtime.monotonic() - request.began_s
                 return True
-            if (refusal := request.refusal) is not None:
-                self.is_refused = True
-                raise refusal
+            self._check_accepted(request)
             self._keep_failure(failure.type_name, request, runtime.monotonic() - request.began_s, failure)
+        if not tries:
+            self._note_end_of_data()
+            return False
         first = next(iter(self._failures.values()))
         cause = f"{first.outcome}: {line(Mask()(first.message), 300)}"
         error = LoadTestError(f"the work only fails, so no load was applied. The first error was {cause}")
@@ -245,66 +358,84 @@ class LoadTest:
         self._stop(RunStatus.FAILED, f"The work only fails: none of {counted(tries, 'request')} succeeded.", error)
         return False
 
-    async def _apply(self, level: Level, seconds: float, most_in_flight: int) -> None:
-        """Start requests for so many seconds, and wait until they have ended."""
-        began_s = runtime.monotonic()
-        tasks: set[asyncio.Task[object]] = set()
+    def _check_accepted(self, request: Request) -> None:
+        if (refusal := request.refusal) is not None:
+            self.is_refused = True
+            raise refusal
 
-        def spawn(work: Coroutine[Any, Any, object]) -> None:
-            task = asyncio.ensure_future(work)
-            tasks.add(task)
-            task.add_done_callback(end)
+    def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
+        task = asyncio.ensure_future(work)
+        self._tasks.add(task)
+        task.add_done_callback(self._task_ended)
 
-        def end(task: asyncio.Task[object]) -> None:
-            tasks.discard(task)
-            if not task.cancelled() and isinstance(error := task.exception(), Exception):
-                self._stop(RunStatus.FAILED, f"The test has failed with {type(error).__name__}.", error)
+    def _task_ended(self, task: asyncio.Task[object]) -> None:
+        self._tasks.discard(task)
+        if not task.cancelled() and isinstance(error := task.exception(), Exception):
+            self._stop(RunStatus.FAILED, f"The test has failed with {type(error).__name__}.", error)
 
-        try:
-            if level.rate is None:
-                for _ in range(min(level.callers or 0, most_in_flight)):
-                    spawn(self._caller(began_s + seconds))
+    async def _drain(self) -> None:
+        if self._tasks:
+            await asyncio.wait(self._tasks)
+
+    async def _apply(self, level: Level, seconds: float, tally: LevelTally | None) -> None:
+        """Start the callers of a level, or its requests when they are due. Without a tally, it is the warm-up."""
+        began_s = runtime.monotonic() if tally is None else self._origin_s + tally.began_s
+        most_in_flight = self._slots if tally is None else MOST_IN_FLIGHT
+        if level.rate is None:
+            for _ in range(min(level.callers or 0, most_in_flight)):
+                self._spawn(self._caller(began_s + seconds, tally))
+            return
+        for position in range(requests_at(level.rate, seconds)):
+            due_s = began_s + position / level.rate
+            if runtime.monotonic() > began_s + seconds + _CATCH_UP_S:
+                self._leave_out(tally, due_s, is_behind=True)
+                if position % _AT_ONCE == 0:
+                    await asyncio.sleep(0)
+                continue
+            await asyncio.sleep(due_s - runtime.monotonic())
+            # A cancelled run is in flight until its entry node has confirmed that.
+            if len(self._tasks) + len(self._cancelled) >= most_in_flight:
+                self._leave_out(tally, due_s, is_behind=False)
+            elif runtime.monotonic() >= due_s + self._plan.timeout_s:
+                self._leave_out(tally, due_s, is_behind=True)
+            elif (taken := self._take()) is None:
+                return
             else:
-                for position in range(requests_at(level.rate, seconds)):
-                    due_s = began_s + position / level.rate
-                    if runtime.monotonic() > began_s + seconds + _CATCH_UP_S:
-                        self._leave_out(due_s, is_behind=True)
-                        if position % _AT_ONCE == 0:
-                            await asyncio.sleep(0)
-                        continue
-                    await asyncio.sleep(due_s - runtime.monotonic())
-                    if len(tasks) < most_in_flight:
-                        spawn(self._request(due_s, counts_from_due=True))
-                    else:
-                        self._leave_out(due_s, is_behind=False)
-                await asyncio.sleep(began_s + seconds - runtime.monotonic())
-            if tasks:
-                await asyncio.wait(tasks)
-        finally:
-            for task in tasks:
-                task.cancel()
-            if tasks:
-                await asyncio.wait(tasks)
+                if tally is not None:
+                    tally.started += 1
+                self._spawn(self._request(*taken, due_s, tally))
+        await asyncio.sleep(began_s + seconds - runtime.monotonic())
 
-    async def _caller(self, until_s: float) -> None:
-        """Make requests one after the other, and at least one."""
-        due_s = await self._request(runtime.monotonic(), counts_from_due=False)
-        while due_s < until_s and not self._ending:
+    async def _caller(self, until_s: float, tally: LevelTally | None) -> None:
+        """Make requests one after the other. The first one is made even if the time is over."""
+        most = self._plan.requests or math.inf
+        due_s = runtime.monotonic()
+        while (tally is None or tally.started < most) and (taken := self._take()) is not None:
+            if tally is not None:
+                tally.started += 1
+            due_s = await self._request(*taken, due_s, tally)
+            if due_s >= until_s or self._ending:
+                return
             if (pause_s := due_s - runtime.monotonic()) > 0:
                 await asyncio.sleep(pause_s)
-            due_s = await self._request(due_s, counts_from_due=False)
 
-    async def _request(self, due_s: float, *, counts_from_due: bool) -> float:
+    async def _request(self, number: int, task: Task, due_s: float, tally: LevelTally | None) -> float:
         """Make a request, and count it unless it is of the warm-up. Return when its caller is ready for the next."""
-        number = next(self._numbers)
-        request = Request(self._task_for(number))
-        from_s = min(due_s, request.began_s) if counts_from_due else request.began_s
+        request = Request(task, self._sender)
+        from_s = request.began_s if tally is None or tally.level.rate is None else min(due_s, request.began_s)
+        if tally is not None:
+            self._series.sent(request.began_s - self._origin_s)
         failure = await self._make(request, from_s + self._plan.timeout_s - request.began_s)
         ended_s = runtime.monotonic() if request.ended_s is None else request.ended_s
-        if (tally := self._levels[1]) is not None:
+        if tally is not None:
             self._count(tally, number, request, failure, ended_s, ended_s - from_s, max(0.0, request.began_s - due_s))
+        elif failure is None:
+            self._uncounted += 1
+            self._fastest_s = min(self._fastest_s, ended_s - from_s)
         if failure is None:
             return ended_s
+        if tally is not None and tally.fastest_s == math.inf and not self._marks.notes:
+            self._check_accepted(request)  # A test with a number of requests has tried none in advance.
         await asyncio.sleep(0)  # A request can fail without a wait, and the other tasks need their turns.
         return max(ended_s, request.began_s + _AFTER_FAILURE_S)
 
@@ -314,7 +445,7 @@ class LoadTest:
         try:
             async with asyncio.timeout(_FIRST_SENDING_S if timeout_s is None else timeout_s) as timeout:
                 restart = partial(_restart, timeout, limit_s) if timeout_s is None else None
-                await request.make(self._cluster.submitter, restart)
+                await request.make(restart)
         except TimeoutError:
             return Failure(TIMEOUT, f"no answer within {duration(limit_s)}")
         finally:
@@ -333,6 +464,10 @@ class LoadTest:
         latency_s: float,
         late_s: float,
     ) -> None:
+        left_s = self._origin_s + tally.began_s + tally.seconds - request.began_s
+        request.add_to(tally.ledger, ended_s - request.began_s, left_s, self._series.ended(ended_s - self._origin_s))
+        if self._marks.needs_requests and (faults := request.faults):
+            self._marks.take_faults_of_request(faults, request.began_s)
         if isinstance(request.error, OverloadedError):
             tally.add(number, ended_s - self._origin_s, math.nan, late_s, NOT_SENT)
         elif failure is not None:
@@ -340,22 +475,30 @@ class LoadTest:
             self._keep_failure(outcome, request, ended_s - request.began_s, failure)
         else:
             tally.add(number, ended_s - self._origin_s, latency_s, late_s, OK)
-            request.add_times_to(tally)
             if self._slowest is None or latency_s > self._slowest.latency_s:
                 self._slowest = Example(OK, latency_s, request.record(ended_s - request.began_s, None))
                 self._graph = self._graph or self._slowest.record
-        if len(self.requests) >= MOST_REQUESTS and tally.level.rate is None:
+        if len(self.requests) >= MOST_REQUESTS and (tally.level.rate is None or self._plan.searches):
             self._stop(RunStatus.DONE, f"The test has reached its limit of {MOST_REQUESTS:,} requests.")
 
     def _keep_failure(self, outcome: str, request: Request, took_s: float, failure: Failure) -> None:
         if outcome not in self._failures:
             self._failures[outcome] = Example(outcome, took_s, request.record(took_s, failure), failure.message)
 
-    def _leave_out(self, due_s: float, *, is_behind: bool) -> None:
-        if (tally := self._levels[1]) is not None:
+    def _leave_out(self, tally: LevelTally | None, due_s: float, *, is_behind: bool) -> None:
+        if tally is not None:
+            tally.started += 1
             now_s = runtime.monotonic()
             tally.add(next(self._numbers), now_s - self._origin_s, math.nan, max(0.0, now_s - due_s), NOT_SENT)
             tally.is_behind |= is_behind
+
+
+def _gauge_of(cluster: BaseCluster | Client) -> MachineGauge | None:
+    """Return None if the nodes may be on other machines, or are simulated."""
+    if not isinstance(cluster, LocalCluster) or cluster._launcher.joined or runtime.loop is not None:
+        return None
+    handles = cluster._launcher.handles
+    return MachineGauge(lambda: [pid for each in tuple(handles.values()) if (pid := getattr(each, "pid", None))])
 
 
 def _restart(timeout: asyncio.Timeout, after_s: float) -> None:

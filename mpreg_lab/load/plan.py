@@ -8,7 +8,7 @@ import re
 from collections.abc import Callable, Iterable
 from itertools import islice
 from numbers import Integral, Real
-from typing import Any
+from typing import Any, Literal
 
 import msgspec
 
@@ -23,6 +23,8 @@ MOST_IN_FLIGHT = 5_000
 """A request that is due while so many wait for their answers is not sent. Each needs some kilobytes."""
 MOST_REQUESTS = 5_000_000
 """Their numbers take 130 MB."""
+FIRST_TRIES = 20
+"""A test ends if so many requests fail before one succeeds."""
 LONGEST_S = 3_600
 """The limit for all levels together, and for the timeout."""
 USUAL_S = 10.0
@@ -31,9 +33,22 @@ _SHORTEST_USUAL_S = 1.0
 _USUAL_CALLERS = 16
 """The default levels go at least this far, because async functions do not wait for slots."""
 
-Numbers = float | Iterable[float] | None
+AUTO = "auto"
 
-_LIMIT = re.compile(r"(p\d\d?(?:\.\d+)?|max|errors|calls_per_s) *([<>]=?) *(\S.*)")
+Numbers = float | Iterable[float] | None
+Rates = Numbers | Literal["auto"]
+
+
+class _Default(float):
+    """A default that can be told from the same number as an argument."""
+
+
+WARM_UP_S: float = _Default(0.5)
+"""A test with a number of requests does without it, so that it makes no more than these."""
+
+_FIGURE = r"p\d\d?(?:\.\d+)?|max|errors|calls_per_s"
+_LIMIT = re.compile(rf"({_FIGURE}) *([<>]=?) *(\S.*)", re.IGNORECASE)
+_BETWEEN_LIMITS = re.compile(rf"(?:[\s,;]+and)?[\s,;]+(?=(?:{_FIGURE}) *[<>])", re.IGNORECASE)
 _NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
 _COMPARE: dict[str, Callable[[float, float], bool]] = {
     "<": operator.lt,
@@ -80,9 +95,11 @@ class LoadPlan(msgspec.Struct, frozen=True):
     """The checked options of a load test.
 
     Attributes:
-        levels: From the lowest. Empty: they depend on the cluster, see `for_slots`.
-        seconds: For how long each level starts requests. None: it follows from the number of levels.
+        levels: In the order in which they run. Empty: it searches, or they depend on the cluster, see `for_slots`.
+        seconds: For how long each level starts requests. None: see `seconds_of`.
         budget_s: No further level begins after this time. Only the default plan has one.
+        requests: Each level ends after so many. None: only after its time.
+        searches: Whether its levels are the probes of a search for the capacity.
     """
 
     levels: tuple[Level, ...]
@@ -91,19 +108,52 @@ class LoadPlan(msgspec.Struct, frozen=True):
     timeout_s: float
     limits: tuple[Limit, ...]
     budget_s: float = math.inf
+    requests: int | None = None
+    searches: bool = False
+
+    @property
+    def is_spike(self) -> bool:
+        """Whether its rates rise and fall. A level then does not wait for the answers of the last."""
+        return len(set(self.levels)) < len(self.levels) and self.levels[0].rate is not None
+
+    @property
+    def has_rates(self) -> bool:
+        return self.searches or (bool(self.levels) and self.levels[0].rate is not None)
 
     @property
     def level_s(self) -> float:
-        return self.seconds or max(_SHORTEST_USUAL_S, USUAL_S / len(self.levels))
+        return self.seconds or max(_SHORTEST_USUAL_S, USUAL_S / max(1, len(self.levels)))
 
     @property
     def total_s(self) -> float:
-        return self.level_s * len(self.levels)
+        """The expected duration of all levels. Where it is not known, this is a guess."""
+        is_open = self.seconds is None and self.requests is not None and not self.has_rates
+        return USUAL_S if self.searches or is_open else sum(map(self.seconds_of, self.levels))
+
+    @property
+    def most_requests(self) -> float:
+        """A number that the requests cannot exceed, with those before the first level."""
+        if self.requests is not None and not self.warm_up_s:
+            return self.requests * max(1, len(self.levels))
+        if self.searches or not self.has_rates:
+            return math.inf
+        due = sum(requests_at(level.amount, self.seconds_of(level)) for level in self.levels)
+        return FIRST_TRIES + requests_at(max(level.amount for level in self.levels), self.warm_up_s) + due
+
+    def seconds_of(self, level: Level) -> float:
+        """Return for how long a level starts requests at most."""
+        if self.requests is None:
+            return self.level_s
+        if level.rate is None:
+            return self.seconds or LONGEST_S / len(self.levels)
+        return min(self.seconds or math.inf, self.requests / level.rate)
 
     def for_slots(self, slots: int) -> LoadPlan:
         """Return a plan that has levels. By default, the callers double until they are twice the slots."""
-        if self.levels:
+        if self.levels or self.searches:
             return self
+        if self.requests is not None:
+            return msgspec.structs.replace(self, levels=(Level(min(slots, MOST_CALLERS)),))
         callers = [1]
         while callers[-1] < max(_USUAL_CALLERS, 2 * slots) and 2 * callers[-1] <= MOST_CALLERS:
             callers.append(2 * callers[-1])
@@ -113,15 +163,26 @@ class LoadPlan(msgspec.Struct, frozen=True):
 
 
 def load_plan(
-    callers: Numbers, rate: Numbers, seconds: float | None, warm_up: float, timeout: float, expect: str | Iterable[str]
+    callers: Numbers,
+    rate: Rates,
+    seconds: float | None,
+    warm_up: float,
+    timeout: float,
+    expect: str | Iterable[str],
+    requests: int | None = None,
 ) -> LoadPlan:
     """Return the plan for the options of `load_test`. Raises InvalidLoadError."""
     if callers is not None and rate is not None:
         raise InvalidLoadError("give callers or a rate, not both. Callers wait for their answers, and a rate does not")
     levels: list[Level] = []
+    searches = isinstance(rate, str) and rate == AUTO
+    if searches and requests is not None:
+        raise InvalidLoadError("a search for the rate chooses its number of requests. Give seconds for each probe")
+    if requests is not None and warm_up is WARM_UP_S:
+        warm_up = 0
     if callers is not None:
         levels = [Level(callers=int(each)) for each in _amounts("callers", callers, MOST_CALLERS, is_whole=True)]
-    elif rate is not None:
+    elif rate is not None and not searches:
         levels = [Level(rate=each) for each in _amounts("rate", rate, MOST_RATE, is_whole=False)]
     plan = LoadPlan(
         tuple(levels),
@@ -129,6 +190,8 @@ def load_plan(
         _number("warm_up", warm_up, LONGEST_S, may_be_zero=True),
         _number("timeout", timeout, LONGEST_S),
         tuple(map(read_limit, _several(expect))),
+        requests=None if requests is None else int(_number("requests", requests, MOST_REQUESTS, is_whole=True)),
+        searches=searches,
     )
     return _checked(plan) if levels else plan
 
@@ -138,11 +201,17 @@ def requests_at(rate: float, seconds: float) -> int:
     return max(1, math.ceil(round(rate * seconds, 6)))
 
 
+def limits_in(words: Iterable[str]) -> list[str]:
+    """Return the limits in the words of a line, on which `p95 < 0.2 s` is four words."""
+    text = " ".join(words)
+    return _BETWEEN_LIMITS.split(text) if text else list(words)
+
+
 def read_limit(text: object) -> Limit:
     """Read a condition. Raises InvalidLoadError."""
     found = _LIMIT.fullmatch(text.strip()) if isinstance(text, str) else None
-    if found is not None and (found[1] == "calls_per_s") == found[2].startswith(">"):
-        whole, name, sign, value = found[0], *found.groups()
+    if found is not None and (found[1].lower() == "calls_per_s") == found[2].startswith(">"):
+        whole, name, sign, value = found[0], found[1].lower(), found[2], found[3]
         number = value.removesuffix("%").strip()
         if name not in ("errors", "calls_per_s"):
             if (nanoseconds := nanoseconds_of(value) or 0) > 0:
@@ -164,7 +233,9 @@ def _checked(plan: LoadPlan) -> LoadPlan:
             f"the levels would take {plan.total_s:,g} s, but a load test takes at most {LONGEST_S:,} s. "
             "Give fewer seconds or levels"
         )
-    due = sum(requests_at(level.rate, plan.level_s) for level in plan.levels if level.rate)
+    due = sum(
+        requests_at(each.rate, plan.seconds_of(each)) if each.rate else plan.requests or 0 for each in plan.levels
+    )
     if due > MOST_REQUESTS:
         raise InvalidLoadError(
             f"the levels have {due:,} requests, but a load test has at most {MOST_REQUESTS:,}. "
@@ -187,7 +258,8 @@ def _amounts(name: str, given: object, most: int, *, is_whole: bool) -> list[flo
     values = _several(given)
     if not values:
         raise InvalidLoadError(f"{name} is empty. Give at least one number")
-    return sorted({_number(name, value, most, is_whole=is_whole) for value in values})
+    numbers = [_number(name, value, most, is_whole=is_whole) for value in values]
+    return numbers if len(set(numbers)) < len(numbers) else sorted(numbers)
 
 
 def _number(name: str, value: object, most: int, *, is_whole: bool = False, may_be_zero: bool = False) -> float:

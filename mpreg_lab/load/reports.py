@@ -11,13 +11,15 @@ from typing import TYPE_CHECKING
 from mpreg_lab.view.drawing.charts import FAULT_MARK
 from mpreg_lab.view.formats.style import counted, duration, line, listed
 from mpreg_lab.view.formats.values import data_uri
-from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS, added_part, html_table, single_line, without_math
+from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS, added_part, html_table, page, single_line, without_math
 from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.masking import Mask
 
-from .charts import course_svg, curve_svg, graph_svg
-from .findings import finding, latency_text, notes, per_second, share_text
+from .changes import changes
+from .charts import COURSE_PX, CURVE_PX, comparison_svg, course_svg, curve_svg, has_curve
+from .findings import finding, latency_text, notes, per_second, probe_text, share_text
+from .graph import graph_svg
 from .plan import Limit
 from .statistics import NOT_SENT, RANKS, TIMEOUT, Example, LevelFigures, Measurement, Requests
 
@@ -26,6 +28,11 @@ if TYPE_CHECKING:
 
 _WIDTH = 100
 _MOST_FAULTS = 12
+PAGE_PX = COURSE_PX + CURVE_PX
+_SIDE_BY_SIDE_PX = 760
+_COURSE = "Requests over time"
+_CURVE = "Latency against throughput"
+_PAGE_STYLE = "<style>svg{max-width:100%;height:auto;vertical-align:top}.tip:hover{fill:#8882}</style>"
 
 
 def headline(measured: Measurement) -> str:
@@ -40,14 +47,16 @@ def progress(measured: Measurement) -> str:
         return done if measured.levels else "nothing was measured"
     if measured.current is None:
         return "warming up"
-    levels = measured.plan.levels
-    return f"{measured.current}, level {levels.index(measured.current) + 1} of {len(levels)} · {done}"
+    has_begun = bool(measured.levels) and measured.levels[-1].level == measured.current
+    number = len(measured.levels) + (not has_begun)
+    which = f"probe {number}" if measured.plan.searches else f"level {number} of {len(measured.plan.levels)}"
+    return f"{measured.current}, {which} · {done}"
 
 
 def table(measured: Measurement) -> list[list[str]]:
     """Return the names of the columns, and a row for each level."""
     plan = measured.plan
-    first = "callers" if plan.levels[0].rate is None else "rate"
+    first = "rate" if plan.has_rates else "callers"
     columns = [first, "requests", "failed", "per second", *(f"p{rank}" for rank in RANKS), "max"]
     rows = [
         [
@@ -59,17 +68,10 @@ def table(measured: Measurement) -> list[list[str]]:
         ]
         for figures in measured.levels
     ]
-    if not plan.limits:
+    if not plan.limits and not plan.searches:
         return [columns, *rows]
-    verdicts = [_verdict(measured, figures) for figures in measured.levels]
+    verdicts = [probe_text(measured, figures) for figures in measured.levels]
     return [[*columns, "limits"], *([*row, verdict] for row, verdict in zip(rows, verdicts, strict=True))]
-
-
-def _verdict(measured: Measurement, figures: LevelFigures) -> str:
-    if not figures.is_complete:
-        return ""
-    missed = figures.missed(measured.plan.limits)
-    return f"✕ {listed((limit.text for limit in missed), 2)}" if missed else "✓"
 
 
 def examples(measured: Measurement) -> list[tuple[str, Example]]:
@@ -83,17 +85,20 @@ def examples(measured: Measurement) -> list[tuple[str, Example]]:
     return found
 
 
-def pictures(measured: Measurement) -> dict[str, str]:
-    """Return the charts as data URIs, by the texts that describe them."""
+def pictures(measured: Measurement, width: float = PAGE_PX, *, has_tips: bool = False) -> dict[str, str]:
+    """Return the charts for a page of this width as SVG, by the texts that describe them."""
     if not measured.levels:
         return {}
     faults = listed((line(fault.text) for fault in measured.faults), _MOST_FAULTS)
+    is_beside = has_curve(measured) and width >= _SIDE_BY_SIDE_PX
+    course_px = round(width * COURSE_PX / PAGE_PX) if is_beside else width
+    curve_px = width - course_px if is_beside else width
     drawn = {
-        "Requests over time" + (f", with {faults}" if faults else ""): course_svg(measured),
-        "Latency against throughput": curve_svg({"": measured}) if len(measured.plan.levels) > 1 else "",
-        "Where requests wait": graph_svg(measured),
+        _COURSE + (f", with {faults}" if faults else ""): course_svg(measured, course_px, has_tips=has_tips),
+        _CURVE: curve_svg(measured, curve_px, has_tips=has_tips) if has_curve(measured) else "",
+        "Where requests wait": graph_svg(measured, width, has_tips=has_tips),
     }
-    return {text: data_uri(svg) for text, svg in drawn.items() if svg}
+    return {text: svg for text, svg in drawn.items() if svg}
 
 
 def _events(measured: Measurement) -> list[str]:
@@ -126,36 +131,44 @@ def html(measured: Measurement) -> str:
     return _saved(head + _paragraph(finding(measured)) + _images(pictures(measured)) + _details(measured))
 
 
+def document(measured: Measurement) -> str:
+    """Return the same as an HTML document. Its charts are part of it, so that they can show their values."""
+    title = escape(headline(measured))
+    head = f"<header><h1>{title}</h1><p>{escape(progress(measured))}</p></header>{_paragraph(finding(measured))}"
+    charts = "".join(pictures(measured, has_tips=True).values())
+    return page(title, f"{_PAGE_STYLE}{head}<div>{charts}</div>{_details(measured)}")
+
+
 def comparison_text(tests: Mapping[str, Measurement]) -> str:
-    """Return the change between two tests, and the text of each after its name."""
-    (before, first), (after, second) = tests.items()
-    return f"Load tests compared: {_change(tests)}\n\n{line(before)}\n{text(first)}\n\n{line(after)}\n{text(second)}"
+    """Return the changes between some tests, and the text of each after its name."""
+    head = f"Load tests compared: {changes(list(tests.values()))}"
+    return "\n\n".join([head, *(f"{line(name)}\n{text(measured)}" for name, measured in tests.items())])
 
 
 def comparison_html(tests: Mapping[str, Measurement]) -> str:
-    """Return the same with a chart of both."""
-    parts = [f"<div><b>Load tests compared:</b> {escape(_change(tests))}</div>"]
-    parts.append(_images({"Latency against throughput": data_uri(curve_svg(tests))}))
+    """Return the same with a chart of all."""
+    parts = [f"<div><b>Load tests compared:</b> {escape(changes(list(tests.values())))}</div>"]
+    parts.append(f'<div><img alt="{_CURVE}" style="max-width:100%" src="{data_uri(comparison_svg(tests))}"></div>')
     for name, measured in tests.items():
         parts += [f'<div style="margin-top:8px"><b>{escape(line(name))}</b>: {escape(finding(measured))}</div>']
         parts += [_details(measured)]
     return _saved("".join(parts))
 
 
-def _change(tests: Mapping[str, Measurement]) -> str:
-    before, after = (max((each.calls_per_s for each in one.levels), default=0.0) for one in tests.values())
-    ratio = f", {after / before:.2f} times as much" if before and after else ""
-    return f"the highest throughput goes from {per_second(before)} to {per_second(after)} per second{ratio}."
-
-
 def _paragraph(words: str) -> str:
     return f'<div style="margin:4px 0">{escape(words)}</div>'
 
 
-def _images(sources: Mapping[str, str]) -> str:
-    style = "max-width:100%;margin:4px 8px 4px 0;vertical-align:top"
-    images = (f'<img alt="{escape(told)}" style="{style}" src="{source}">' for told, source in sources.items())
-    return f"<div>{''.join(images)}</div>"
+def _images(charts: Mapping[str, str]) -> str:
+    """Return images that scale with the cell. An untrusted notebook would remove SVG elements."""
+    images = []
+    for told, svg in charts.items():
+        share = 1.0
+        if _CURVE in charts and told.startswith((_COURSE, _CURVE)):
+            share = (CURVE_PX if told == _CURVE else COURSE_PX) / PAGE_PX
+        style = f"width:{math.floor(100 * share)}%;min-width:{min(300, round(share * PAGE_PX))}px;vertical-align:top"
+        images.append(f'<img alt="{escape(told)}" style="{style}" src="{data_uri(svg)}">')
+    return f'<div style="max-width:{round(1.3 * PAGE_PX)}px">{"".join(images)}</div>'
 
 
 def _details(measured: Measurement) -> str:
@@ -191,6 +204,7 @@ def levels_frame(tests: Mapping[str, Measurement]) -> DataFrame:
         generator_limited="bool",
         complete="bool",
         meets_limits="boolean",
+        keeps_up="boolean",
     )
 
 
@@ -203,6 +217,7 @@ def _level_row(figures: LevelFigures, limits: Sequence[Limit]) -> tuple[object, 
         figures.is_generator_limited,
         figures.is_complete,
         not figures.missed(limits) if limits and figures.is_complete else None,
+        figures.is_kept if figures.level.rate and figures.is_complete else None,
     )
 
 

@@ -5,9 +5,9 @@ Neither uses the cache, the history or the store, and the results stay unread.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,21 +15,35 @@ from mpreg_lab import runtime
 from mpreg_lab.client.blocking import wait_async
 from mpreg_lab.client.calls.growing_run import start_growing
 from mpreg_lab.client.calls.starter import Starter
+from mpreg_lab.client.captured import Captured
 from mpreg_lab.client.runs.rerun import started_run
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sent_call import SentCall
 from mpreg_lab.errors import InvalidLoadError, MpregError, RoutingError, WorkflowError
+from mpreg_lab.node.functions import is_async
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
 from mpreg_lab.transport.single_call import SingleCall
+from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.growth import sketch
 from mpreg_lab.workflow.model import GrowingWorkflow, Step, Workflow, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION, function_name, map_steps, validate
-from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepState, StepStatus, StepTable
+from mpreg_lab.workflow.record import (
+    MEASURED_S,
+    Failure,
+    FaultNote,
+    RunRecord,
+    RunStatus,
+    StepState,
+    StepStatus,
+    StepTable,
+)
+from mpreg_lab.workflow.scheduling.throttles import throttle_of
 from mpreg_lab.workflow.steps.findings import PROCESS
+from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.step_options import RAISE
 from mpreg_lab.workflow.steps.wrappers import name_of
 
-from .statistics import LevelTally
+from .account import Demands, Ledger, Parts, add_success
 
 Work = str | Callable[..., Any] | Workflow | Sequence[Workflow]
 Args = Sequence[Any] | Callable[[int], Sequence[Any]]
@@ -37,7 +51,53 @@ Kwargs = Mapping[str, Any] | Callable[[int], Mapping[str, Any]] | None
 Task = Step | Workflow
 
 
-def tasks_of(submitter: Starter, work: Work, args: Args, kwargs: Kwargs) -> tuple[str, Callable[[int], Task]]:
+class Place(NamedTuple):
+    """An argument of a step: its position, or its keyword."""
+
+    step: str
+    slot: int | str
+
+
+class Varied(NamedTuple):
+    """A workflow in which some arguments differ between the requests. Each row has a value for each place."""
+
+    workflow: Workflow
+    places: Sequence[Place]
+    rows: Sequence[Sequence[Any]]
+
+    def put(self, task: Task, number: int) -> Task:
+        """Return its task with the values for a request."""
+        steps = {step.name: step for step in ((task,) if isinstance(task, Step) else task.steps)}
+        for (name, slot), value in zip(self.places, self.rows[number % len(self.rows)], strict=True):
+            step = steps[name]  # type: ignore[index]
+            if isinstance(slot, int):
+                steps[step.name] = replace(step, args=(*step.args[:slot], value, *step.args[slot + 1 :]))
+            else:
+                steps[step.name] = replace(step, kwargs=step.kwargs | {slot: value})
+        return steps[task.name] if isinstance(task, Step) else replace(task, steps=tuple(steps.values()))
+
+
+class Sender(NamedTuple):
+    """What all requests of a test are sent with.
+
+    Attributes:
+        without_slot: The async functions of the cluster that this program does not have.
+    """
+
+    submitter: Starter
+    context: Captured
+    without_slot: frozenset[str]
+
+    async def send_functions(self, task: Task) -> None:
+        """Give the nodes the functions of a task, without calling them."""
+        plan = validate(sketch(Workflow((task,)) if isinstance(task, Step) else task))
+        sending = self.submitter.aio.connect_for(
+            plan.workflow, None, uses_earlier=bool(plan.earlier), context=self.context
+        )
+        await self.submitter._awaited(sending)
+
+
+def tasks_of(submitter: Starter, work: Work | Varied, args: Args, kwargs: Kwargs) -> tuple[str, Callable[[int], Task]]:
     """Return the name of some work, and a function that returns the task for the number of a request."""
     if isinstance(work, str) or callable(work):
         name = work if isinstance(work, str) else name_of(work)
@@ -55,6 +115,8 @@ def tasks_of(submitter: Starter, work: Work, args: Args, kwargs: Kwargs) -> tupl
             return name, calls
         task = calls(0)
         return name, lambda _: task
+    if isinstance(work, Varied):
+        return work.workflow.name, partial(work.put, _repeatable(submitter, work.workflow))
     given = [work] if isinstance(work, Workflow) else work
     if not isinstance(given, list | tuple) or not given or not all(isinstance(each, Workflow) for each in given):
         raise InvalidLoadError(
@@ -62,7 +124,7 @@ def tasks_of(submitter: Starter, work: Work, args: Args, kwargs: Kwargs) -> tupl
         )
     if not (isinstance(args, tuple) and not args) or kwargs is not None:
         raise InvalidLoadError("args and kwargs are for a function. To vary a workflow, give a list of workflows")
-    tasks = list(map(_repeatable, given))
+    tasks = [_repeatable(submitter, each) for each in given]
     return given[0].name, lambda number: tasks[number % len(tasks)]
 
 
@@ -82,13 +144,16 @@ def _call(name: str, function: str | Callable[..., Any], args: Args, kwargs: Kwa
     return Step(name, SENT_FUNCTION, (function, *positional), dict(named))
 
 
-def _repeatable(workflow: Workflow) -> Task:
+def _repeatable(submitter: Starter, workflow: Workflow) -> Task:
     """Return a valid task that computes everything, and keeps and reviews nothing."""
     validate(sketch(workflow))
     uncached = partial(replace, cache=False, cache_only=False, cache_ttl_s=None, cache_files=None)
     workflow = replace(map_steps(workflow, uncached), keep="returned", watch=None)
     if (cell := workflow.cell) is None:
         return workflow
+    if (functions := submitter.aio._functions) is not None:
+        # Otherwise, each request would compare a model among its arguments with the one that the nodes have.
+        workflow = replace(workflow, steps=tuple(functions.with_packed_models(workflow)))
     if _is_plain_call(workflow):
         return workflow.steps[0]
     # This watch only gives warnings, which a load test discards. It would double the cost of a brief request.
@@ -114,22 +179,23 @@ class Request:
         error: Why the client did not send it.
     """
 
-    __slots__ = ("_call", "_run", "_task", "began_s", "ended_s", "error")
+    __slots__ = ("_call", "_run", "_sender", "_task", "began_s", "ended_s", "error")
 
-    def __init__(self, task: Task) -> None:
-        self._task = task
+    def __init__(self, task: Task, sender: Sender) -> None:
+        self._task, self._sender = task, sender
         self._call: SingleCall | None = None
         self._run: Run | None = None
         self.error: MpregError | None = None
         self.began_s = runtime.monotonic()
         self.ended_s: float | None = None
 
-    async def make(self, submitter: Starter, on_sent: Callable[[], object] | None = None) -> None:
+    async def make(self, on_sent: Callable[[], object] | None = None) -> None:
         """Send the request, and wait for its outcome. Cancelling the awaiting task cancels it."""
         task = self._task
+        submitter, context, _ = self._sender
         try:
             if isinstance(task, Step):
-                self._call = call = submitter.call_now(task, waits=True)
+                self._call = call = submitter.call_now(task, waits=True, context=context)
                 if call is not None:
                     try:
                         await self._wait(call, call.on_end, on_sent)
@@ -141,9 +207,9 @@ class Request:
                     self._call = self.ended_s = None  # It needs a run, as in `Verbs.call`.
                 task = Workflow((task,))
             if isinstance(task, GrowingWorkflow):
-                run = await started_run(start_growing(submitter, task, None, listed=False))
+                run = await started_run(start_growing(submitter, task, None, listed=False, context=context))
             else:
-                run = await submitter.start_async(task, waits=True, listed=False)
+                run = await submitter.start_async(task, None, context, waits=True, listed=False)
         except MpregError as error:
             self.error, self.ended_s = error, runtime.monotonic()
             return
@@ -199,16 +265,58 @@ class Request:
             error = error or self._run.exception
         return Failure(type(error).__name__, str(error))
 
-    def add_times_to(self, tally: LevelTally) -> None:
-        """Add the times of its steps, if it has succeeded."""
-        if not (weight := tally.weight):
-            return
-        if (record := self._record_of_node()) is not None:
-            tally.add_steps(record, weight)
-        elif self._call is not None and isinstance(answer := self._call.answer, CallReturned):
-            step = self._call.step
-            times = tally.times_of(step.name, function_name(step))
-            times.add(self._call.node, answer.waited_s, 0.0, answer.ran_s, weight)
+    def add_to(self, ledger: Ledger, took_s: float, left_s: float, parts: Parts) -> None:
+        """Add its times to the account, whatever its outcome. See `Ledger.add_run` for the arguments."""
+        call = self._call
+        if self._run is not None:
+            ledger.add_run(self._run.record.table, took_s, left_s, parts, self._demands)
+        elif isinstance(call, SentCall):
+            if call.changes is not None:  # Building its record would take longer than the rest of the request.
+                table = ledger.table_for(call.step.name, function_name(call.step))
+                table.set(0, call.changes.rows[0])
+                ledger.add_run(table, took_s, left_s, parts, self._demands)
+        elif call is not None and call.node is not None:
+            times = ledger.step(call.step.name, function_name(call.step), (), self._demands).on(call.node)
+            answer = call.answer
+            if not isinstance(answer, CallReturned | CallFailed):  # It had its node until it was given up.
+                ledger.add_call(times, took_s, left_s, parts, 0.0, took_s, 0.0)
+                return
+            ran_s = answer.ran_s or 0.0
+            cpu_s = ran_s if ran_s < MEASURED_S else (answer.usage and answer.usage.cpu_s) or 0.0
+            ledger.add_call(times, took_s, left_s, parts, answer.waited_s, ran_s, cpu_s)
+            if isinstance(answer, CallReturned):
+                add_success(times, ran_s, 0.0)
+
+    def _demands(self, name: str, function: str, resources: Iterable[str]) -> Demands:
+        task = self._task
+        steps = (task,) if isinstance(task, Step) else sketch(task).steps
+        step = next((each for each in steps if line_of(each.name) == line_of(name)), None)
+        if step is None:
+            return Demands(tuple(sorted(resources)))
+        is_sent = step.function == SENT_FUNCTION and bool(step.args)
+        called = step.args[0] if is_sent else self._sender.submitter.latest(FunctionName(function))
+        takes_slot = function not in self._sender.without_slot if called is None else not is_async(called)
+        demands = Demands(tuple(sorted(resources)), step.node or "", takes_slot)
+        if (throttle := throttle_of(step)) is None:
+            return demands
+        return replace(
+            demands,
+            limit=throttle.limit or 0,
+            is_limit_per_node=throttle.per_node,
+            limit_key=throttle.limit_key,
+            limit_text=throttle.limit_text,
+            starts_per_s=(throttle.rate or 0.0) / throttle.per_s,
+            rate_key=throttle.rate_key,
+            rate_text=str(throttle._replace(limit=None)),
+        )
+
+    @property
+    def faults(self) -> Sequence[FaultNote]:
+        """What its entry node has recorded with it, in seconds since it began."""
+        if self._run is not None:
+            return self._run.record.faults
+        changes = self._call.changes if isinstance(self._call, SentCall) else None
+        return (changes and changes.faults) or ()
 
     def record(self, took_s: float, failure: Failure | None) -> RunRecord:
         """Return its record, which a call in memory gets only here. Without `ended_s`, the run is cancelled."""

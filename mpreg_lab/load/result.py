@@ -7,13 +7,16 @@ from typing import TYPE_CHECKING
 from mpreg_lab import terminal
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs.saved_run import SavedRun
-from mpreg_lab.errors import require
+from mpreg_lab.errors import SavedRunError, require
+from mpreg_lab.support.files import AnyPath, decode, write_text
+from mpreg_lab.view.drawing.charts import INK
 from mpreg_lab.workflow.record import FaultNote, RunStatus
 
-from . import reports
-from .charts import both_svg, curve_svg
+from . import files, reports
+from .charts import both_svg, comparison_svg
 from .findings import finding
 from .statistics import Measurement, Requests
+from .verdict import Bottleneck, bottleneck
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -34,6 +37,17 @@ class LoadResult:
     def finding(self) -> str:
         """The result in a few sentences."""
         return finding(self._measured)
+
+    @property
+    def bottleneck(self) -> Bottleneck | None:
+        """What holds up the requests at the highest level, or just above the capacity. None: nothing was measured."""
+        return bottleneck(self._measured.busiest)
+
+    @property
+    def capacity(self) -> float | None:
+        """The highest rate of the test that was kept within the limits. None: there is none, or it had callers."""
+        best = self._measured.best
+        return None if best is None else best.level.rate
 
     @property
     def status(self) -> RunStatus:
@@ -65,7 +79,7 @@ class LoadResult:
         """Return a row for each level: callers, rate, calls, errors, calls_per_s, p50_s, p95_s, p99_s and max_s.
 
         `timeouts` and `not_sent` are parts of `errors`. `too_few` names the percentiles that lack requests. The last
-        columns are `generator_limited`, `complete` and `meets_limits`.
+        columns are `generator_limited`, `complete`, `meets_limits`, and for a rate `keeps_up`.
         """
         return reports.levels_frame({"": self._measured}).drop(columns="test")
 
@@ -80,15 +94,36 @@ class LoadResult:
         """Return a matplotlib figure with the requests over time, and latency against throughput."""
         return _figure(both_svg(self._measured), reports.headline(self._measured))
 
-    def compare(self, other: LoadResult) -> LoadComparison:
-        """Draw this result and a later one together.
+    def compare(self, other: LoadResult, *more: LoadResult) -> LoadComparison:
+        """Draw this result and later ones together, and say what has changed most.
 
         Raises:
-            TypeError: If `other` is not the result of a load test.
+            TypeError: If an argument is not the result of a load test.
         """
-        if not isinstance(other, LoadResult):
-            raise TypeError(f"expected the result of a load test to compare with, not {type(other).__name__}")
-        return LoadComparison(self, other)
+        for each in (other, *more):
+            if not isinstance(each, LoadResult):
+                raise TypeError(f"expected the result of a load test to compare with, not {type(each).__name__}")
+        return LoadComparison(self, other, *more)
+
+    def to_html(self, path: AnyPath | None = None) -> str:
+        """Return the finding, the charts and the levels as one HTML document. With a path, also write it."""
+        return _written(reports.document(self._measured), path)
+
+    def to_json(self, path: AnyPath | None = None) -> str:
+        """Return the result with all its requests as JSON, which `from_json` loads. With a path, also write it."""
+        return _written(files.to_json(self._measured, self._requests), path)
+
+    @classmethod
+    def from_json(cls, text: str | bytes) -> LoadResult:
+        """Load a result that `to_json` has saved, such as a baseline for `compare`. Nothing in the text is executed.
+
+        Raises:
+            SavedRunError: If the text is not a saved load test.
+        """
+        try:
+            return cls(*files.from_json(decode(text)))
+        except ValueError as error:
+            raise SavedRunError(str(error)) from error
 
     def __repr__(self) -> str:
         return terminal.readable(reports.text(self._measured))
@@ -102,20 +137,22 @@ class LoadResult:
 
 
 class LoadComparison:
-    """Two load tests in one chart. They are called by their names if these differ, and else before and after."""
+    """Load tests in one chart. They are called by their names if these differ, else before and after, or by number."""
 
-    def __init__(self, before: LoadResult, after: LoadResult) -> None:
-        first, second = before._measured, after._measured
-        has_names = first.name and second.name and first.name != second.name
-        self._tests = {first.name: first, second.name: second} if has_names else {"before": first, "after": second}
+    def __init__(self, before: LoadResult, after: LoadResult, *more: LoadResult) -> None:
+        tests = [each._measured for each in (before, after, *more)]
+        names = [each.name for each in tests]
+        if not all(names) or len(set(names)) < len(names):
+            names = [f"test {number + 1}" for number in range(len(tests))] if more else ["before", "after"]
+        self._tests = dict(zip(names, tests, strict=True))
 
     def frame(self) -> DataFrame:
-        """Return the levels of both, with their test in the first column."""
+        """Return the levels of all, with their test in the first column."""
         return reports.levels_frame(self._tests)
 
     def figure(self) -> Figure:
         """Return a matplotlib figure of latency against throughput."""
-        return _figure(curve_svg(self._tests), "Load tests compared")
+        return _figure(comparison_svg(self._tests), "Load tests compared")
 
     def __repr__(self) -> str:
         return terminal.readable(reports.comparison_text(self._tests))
@@ -124,8 +161,14 @@ class LoadComparison:
         return reports.comparison_html(self._tests)
 
 
+def _written(text: str, path: AnyPath | None) -> str:
+    if path is not None:
+        write_text(path, text)
+    return text
+
+
 def _figure(picture: str, title: str) -> Figure:
     require("notebook", "matplotlib", what="a figure")
     from mpreg_lab.view.reports.figures import RunFigure
 
-    return RunFigure(title, picture, title)
+    return RunFigure(title, picture.replace('"currentColor"', f'"{INK}"'), title)

@@ -10,21 +10,25 @@ from typing import Any
 
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import hide_internal_frames, hide_internal_frames_async, in_a_thread, wait, wait_async
+from mpreg_lab.client.captured import Captured
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import BaseCluster
+from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.faults import Action, Script
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import InvalidLoadError, LoadTestError
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import SENT_FUNCTION
+from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.limits import limited
 
-from .findings import misses
+from .findings import missed_limits, misses
 from .generator import LoadTest
-from .plan import LoadPlan, Numbers, load_plan
-from .requests import Args, Kwargs, Work, tasks_of
+from .plan import WARM_UP_S, LoadPlan, Rates, load_plan
+from .requests import Args, Kwargs, Sender, Varied, Work, tasks_of
 from .result import LoadResult
+from .statistics import Measurement
 
 Show = Callable[[LoadTest], Callable[[LoadResult], object]]
 """Begins to show a test, and returns the function that receives its result."""
@@ -41,13 +45,14 @@ def load_test(
     args: Args = (),
     kwargs: Kwargs = None,
     callers: int | Iterable[int] | None = None,
-    rate: Numbers = None,
+    rate: Rates = None,
     seconds: float | None = None,
-    warm_up: float = 0.5,
+    warm_up: float = WARM_UP_S,
     timeout: float = 30,
     expect: str | Iterable[str] = (),
     faults: Script = (),
     name: str = "",
+    requests: int | None = None,
 ) -> LoadResult:
     """Put a cluster under load, and return its throughput and latency. A notebook shows the test live.
 
@@ -57,24 +62,28 @@ def load_test(
         cluster: A cluster, a client, or a server or client of the fixtures.
         work: A function, its name, a workflow, or a list of workflows that the requests take in turn.
         args: The arguments of the function, or a function that returns them for the number of a request, from 0.
+            If that raises StopIteration, the test ends with what it has measured.
         kwargs: The keyword arguments of the function, or a function that returns them, as for `args`.
         callers: For each level, how many callers send a request as soon as they have the previous answer. Without
             callers and rate, they double from 1 to twice the slots of the cluster, and at least to 16.
         rate: For each level, how many requests are due each second, whether or not earlier ones are answered.
+            "auto" searches for the highest rate that is kept within the limits: see `LoadResult.capacity`.
         seconds: The duration of each level. None: about ten seconds for all.
         warm_up: The seconds of load before the first level, which are not counted.
         timeout: The seconds after which a request is cancelled, and counts as failed.
         expect: Limits for each level, such as "p95<200ms" and "errors<1%".
         faults: Faults with their seconds since the first level began, as for `cluster.faults.play`.
         name: The name in views. Empty: that of the work.
+        requests: Each level ends after so many requests. There is then no warm-up, unless `warm_up` is given.
 
     Raises:
         InvalidLoadError: If an argument is invalid. Nothing was sent.
         RoutingError: If no node can run the work.
-        LoadTestError: If a level misses a limit, or the work only fails. Its `load` is the result.
+        LoadTestError: If a level misses a limit, the work only fails, or a fault could not happen. Its `load` is the
+            result. An exception of `args` or `kwargs` has that attribute too.
         KeyboardInterrupt: After an interrupt. Its `load` is the result so far.
     """
-    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect)
+    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect, requests)
     return run_test(prepare(cluster, work, args, kwargs, plan, faults, name), _live_view())
 
 
@@ -86,17 +95,20 @@ async def load_test_async(
     args: Args = (),
     kwargs: Kwargs = None,
     callers: int | Iterable[int] | None = None,
-    rate: Numbers = None,
+    rate: Rates = None,
     seconds: float | None = None,
-    warm_up: float = 0.5,
+    warm_up: float = WARM_UP_S,
     timeout: float = 30,
     expect: str | Iterable[str] = (),
     faults: Script = (),
     name: str = "",
+    requests: int | None = None,
 ) -> LoadResult:
     """Async variant of `load_test`. Works on any event loop. Cancelling the awaiting task ends the test."""
-    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect)
-    preparing = asyncio.ensure_future(in_a_thread(partial(prepare, cluster, work, args, kwargs, plan, faults, name)))
+    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect, requests)
+    preparing = asyncio.ensure_future(
+        in_a_thread(partial(prepare, cluster, work, args, kwargs, plan, faults, name, Captured()))
+    )
     try:
         test = await asyncio.shield(preparing)
     except asyncio.CancelledError:
@@ -118,9 +130,20 @@ async def load_test_async(
 
 
 def prepare(
-    cluster: Any, work: Work, args: Args, kwargs: Kwargs, plan: LoadPlan, faults: Script, name: str
+    cluster: Any,
+    work: Work | Varied,
+    args: Args,
+    kwargs: Kwargs,
+    plan: LoadPlan,
+    faults: Script,
+    name: str,
+    context: Captured | None = None,
 ) -> LoadTest:
-    """Return a test that has not started. `run_test` must follow. See `load_test` for the arguments."""
+    """Return a test that has not started. `run_test` must follow. See `load_test` for the arguments.
+
+    Args:
+        context: The settings for all requests. None: those of this thread.
+    """
     with ExitStack() as cleanup:
         if not isinstance(cluster, BaseCluster | Client):
             cluster = _client_for(cluster)
@@ -128,9 +151,11 @@ def prepare(
         cluster._check_running()
         cluster._jobs_for(SENT_FUNCTION, None, None)  # Nodes that start during the test would change its figures.
         own_name, task_for = tasks_of(cluster.submitter, work, args, kwargs)
-        test = LoadTest(
-            cluster, str(name or own_name), task_for, plan, _script(cluster, faults), closing := ExitStack()
-        )
+        script = _script(cluster, faults)
+        if script and plan.searches:
+            raise InvalidLoadError("a search needs the same cluster for each probe. Give a rate, or no faults")
+        sender = Sender(cluster.submitter, context or Captured(), _without_slot(cluster))
+        test = LoadTest(cluster, sender, str(name or own_name), task_for, plan, script, closing := ExitStack())
         closing.enter_context(cleanup.pop_all())
     return test
 
@@ -171,19 +196,32 @@ def _checked(test: LoadTest, result: LoadResult) -> LoadResult:
     measured, error = result._measured, test.error
     plan = measured.plan
     if error is None and (missed := misses(measured)):
-        limits = {
-            limit.text: None for each in measured.levels if each.is_complete for limit in each.missed(plan.limits)
-        }
         # The figures are notes, because nbval compares the message.
-        error = LoadTestError(f"the load test has missed {listed(limits, 8)}")
+        error = LoadTestError(f"the load test has missed {listed(missed_limits(measured), 8)}")
         error.add_note("\n".join(missed))
-    elif error is None and plan.limits and sum(each.is_complete for each in measured.levels) < len(plan.levels):
+    elif error is None and plan.limits and plan.searches and measured.status is RunStatus.DONE and not measured.best:
+        error = LoadTestError("the load test has found no rate that the cluster keeps up with")
+    elif error is None and plan.limits and not _has_tried_all(measured):
         error = LoadTestError("the load test has ended before all levels were checked against its limits")
     if error is None:
         return result
-    if isinstance(error, LoadTestError):
-        error.load = result
+    if not test.is_refused:
+        vars(error)["load"] = result
     raise error
+
+
+def _has_tried_all(measured: Measurement) -> bool:
+    if measured.plan.searches:
+        return measured.status is RunStatus.DONE
+    return sum(each.is_complete for each in measured.levels) == len(measured.plan.levels)
+
+
+def _without_slot(cluster: BaseCluster | Client) -> frozenset[str]:
+    """Return the async functions of a cluster that another program has started."""
+    if cluster.submitter.aio._functions is not None and not isinstance(cluster, ConnectedCluster):
+        return frozenset()
+    members = cluster.submitter.members()
+    return frozenset([info.name for member in members for info in member.functions if not info.takes_slot])
 
 
 def _client_for(target: Any) -> Client:

@@ -26,6 +26,7 @@ MODULES = {
     # Programs receive instances of these.
     "client.history": "Runs",
     "load.result": "LoadComparison",
+    "load.verdict": "Bottleneck",
     "protocol.messages": "Member",
     "view.cluster_status": "Belief ClusterStatus NodeStatus",
     "workflow.plan": "Plan",
@@ -128,7 +129,11 @@ MEMBERS = {
     """,
     "workflow.record.Overhead": "after_s before_s packing_s total_s",
     # Load tests
-    "load.result.LoadResult": "compare errors faults figure finding first_errors frame requests slowest status",
+    "load.result.LoadResult": """
+        bottleneck capacity compare errors faults figure finding first_errors frame from_json requests slowest status
+        to_html to_json
+    """,
+    "load.verdict.Bottleneck": "callers cause function nodes rate share step text",
     "load.result.LoadComparison": "figure frame",
     # Errors
     "errors.LoadTestError": "load",

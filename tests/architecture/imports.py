@@ -149,6 +149,7 @@ PURE = (
     "parallel_loops.analysis",
     "parallel_loops.policy",
     *("load.plan", "load.statistics", "load.findings", "load.charts", "load.reports"),
+    *("load.account", "load.verdict", "load.search", "load.changes", "load.canvas", "load.graph", "load.files"),
     "protocol",
     "node.router",
     "node.peers.membership",

@@ -54,7 +54,7 @@ def test_the_load_test_of_the_readme_marks_the_killed_node(lab: Lab):
     assert lab.run_all()
     view = lab.output(2).locator(".mpreg-load-test")
 
-    expect(view.get_by_alt_text(re.compile("^Requests over time, with b killed"))).to_be_visible()
+    expect(view.get_by_role("img", name=re.compile("^Requests over time, with b killed"))).to_be_visible()
     lab.screenshot("readme_load", view)
 
 

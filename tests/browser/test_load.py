@@ -1,6 +1,5 @@
 """The live view of a load test: a kill from the view of the cluster, the runs of requests, Cancel and Stop."""
 
-import base64
 import re
 
 from playwright.sync_api import Locator, expect
@@ -29,6 +28,10 @@ CELLS = [
     "%%mpreg_load --callers 6 --seconds 300 -o load" + STEPS,
     "print(load.status, [fault.text for fault in load.faults], len(load.requests()) > 0, len(cluster.runs))",
 ]
+FILLS_ITS_CELL = """view => {
+  const pictures = view.querySelector(".mpreg-load-pictures");
+  return Math.abs(pictures.lastChild.getAttribute("width") - pictures.clientWidth) <= 1;
+}"""
 
 
 def view(lab: Lab, cell: int) -> Locator:
@@ -44,15 +47,18 @@ def test_a_node_is_killed_under_load_and_the_test_is_cancelled(lab: Lab):
     levels, endless = view(lab, 1), view(lab, 2)
     expect(levels.get_by_role("status")).to_contain_text("The highest level that meets errors<1% is 8 callers")
     expect(levels.locator("tbody tr")).to_have_count(4)
-    expect(levels.locator("img")).to_have_count(3)
+    expect(levels.locator(".mpreg-load-pictures svg")).to_have_count(3)
+    levels.get_by_role("img", name="Requests over time").hover()
+    expect(levels.get_by_role("tooltip")).to_contain_text("in flight")
+    lab.screenshot("load_pointer", lab.cell(1))
     expect(lab.output(1).locator(".mpreg-load-test-static")).to_be_hidden()
     expect(endless.locator("tbody tr")).to_have_count(1)
 
     lab.output(0).get_by_role("button", name="Kill", exact=True).click()
 
-    chart = endless.get_by_alt_text("Requests over time, with gpu-2 killed")
+    chart = endless.get_by_role("img", name="Requests over time, with gpu-2 killed")
     expect(chart).to_be_visible()
-    assert "✕ gpu-2 killed" in base64.b64decode(chart.get_attribute("src").partition(",")[2]).decode()
+    expect(chart).to_contain_text("✕ gpu-2 killed")
     endless.get_by_role("button", name="Slowest request").click()
     expect(lab.output(2).locator(".mpreg-run .mpreg-node")).to_have_count(2)
     endless.get_by_role("button", name="Cancel").click()
@@ -66,6 +72,7 @@ def test_a_node_is_killed_under_load_and_the_test_is_cancelled(lab: Lab):
         if width == 620:
             lab.page.evaluate("jupyterapp.shell.collapseLeft()")
         for name, cell in (("levels", 1), ("kill", 2)):
+            lab.page.wait_for_function(FILLS_ITS_CELL, arg=view(lab, cell).element_handle())
             lab.screenshot(f"load_{name}_{theme.lower()}_{width}", lab.cell(cell))
             assert view(lab, cell).evaluate("view => view.scrollWidth <= view.clientWidth")
 

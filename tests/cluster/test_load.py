@@ -1,19 +1,35 @@
 """Load tests on each kind of cluster. tests/simulation/test_load.py checks their figures, in virtual time."""
 
 import asyncio
+import decimal
 import gc
+import hashlib
 import os
 import signal
 import threading
+import time
 import tracemalloc
 
 import pytest
 
-from mpreg_lab import AsyncClient, Client, LocalCluster, RunStatus, Step, Workflow, load_test, load_test_async
+from mpreg_lab import (
+    AsyncClient,
+    Client,
+    LocalCluster,
+    RunStatus,
+    Step,
+    Workflow,
+    load_test,
+    load_test_async,
+    parse_workflow,
+)
+from mpreg_lab.cluster.sending.versions import FunctionVersions
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, UnknownNodeError
 from mpreg_lab.load import generator
+from mpreg_lab.system.machine import has_gil, usable_processors
 from mpreg_lab.testing import AsyncTestContext
-from mpreg_lab.testing.faults import Kill
+from mpreg_lab.testing.faults import Kill, Pause
+from mpreg_lab.view.cluster import cluster_load
 from tests.cluster.launching import launched
 from tests.node.mpreg.mpreg_server import MpregCluster
 from tests.support.waiting import until
@@ -132,6 +148,114 @@ def test_a_crash_is_marked(monkeypatch):
     load = raised.value.load
     assert load.faults[0].nodes == ("worker",)
     assert "NodeLostError" in load.first_errors
+
+
+def crunch(count):
+    return sum(number * number for number in range(count))
+
+
+def digest(data):
+    return hashlib.sha256(data * 8_000_000).digest()  # Without the GIL.
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not has_gil() or usable_processors() < 2, reason="the processor is then the limit")
+def test_the_gil_is_named_only_for_python_on_threads():
+    with LocalCluster(2, slots=16) as cluster:
+        python = load_test(cluster, crunch, args=(300_000,), callers=4, seconds=2, warm_up=0)
+        native = load_test(cluster, digest, args=(b"x",), callers=4, seconds=1, warm_up=0)
+        waiting = load_test(cluster, time.sleep, args=(0.3,), callers=4, seconds=1, warm_up=0)
+
+    assert (python.bottleneck.cause, python.bottleneck.function) == ("gil", "crunch")
+    assert "--processes" in python.finding
+    assert native.bottleneck.cause != "gil"
+    assert waiting.bottleneck.cause == "function"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(usable_processors() > 8, reason="it starts more processes than there are processors")
+def test_full_processors_are_named_although_the_slots_are_full_too():
+    nodes = usable_processors() + 1
+    with LocalCluster(nodes, slots=1, processes=True) as cluster:
+        computing = load_test(cluster, crunch, args=(1_000_000,), callers=2 * nodes, seconds=2)
+        waiting = load_test(cluster, time.sleep, args=(0.3,), callers=2 * nodes, seconds=1.5, warm_up=0)
+
+    assert (computing.bottleneck.cause, computing.bottleneck.function) == ("processors", "crunch")
+    assert waiting.bottleneck.cause == "slots"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_guest", [False, True])
+def test_a_restart_by_a_timeout_is_reported(is_guest):
+    def hangs_once(number):
+        time.sleep(600 if number == 2 else 0.01)
+
+    def args(number):
+        restarts = cluster._launcher.handles["node-1"].pid != first_pid
+        later.extend([number] * restarts)
+        return (number,) if len(later) < 5 else next(iter(()))
+
+    later = []
+    with LocalCluster(1, slots=4, processes=True) as cluster, Client(cluster.url) as client:
+        cluster.register(hangs_once)
+        first_pid = cluster._launcher.handles["node-1"].pid
+        options = {"rate": 20, "seconds": 60, "timeout": 2, "warm_up": 0}
+        load = load_test(client if is_guest else cluster, "hangs_once", args=args, **options)
+
+    assert "A timeout restarted node-1" in load.finding
+    assert "node-1 restarts after a timeout" in [fault.text for fault in load.faults]
+
+
+@pytest.mark.slow
+def test_functions_and_settings_are_captured_once(monkeypatch):
+    def precision():
+        assert decimal.getcontext().prec == 7
+
+    fan_out = parse_workflow("xs = echo([1, 2])\nys = [precision() for x in xs]", {}).workflow
+    with LocalCluster(1, processes=True) as cluster, decimal.localcontext(prec=7):
+        cluster.register(precision)
+        compared, changed = [], FunctionVersions.changed
+        monkeypatch.setattr(FunctionVersions, "changed", lambda *args: compared.append(1) or changed(*args))
+        for work in ("precision", Workflow([Step("a", "precision"), Step("b", "precision")]), fan_out):
+            compared.clear()
+
+            load = load_test(cluster, work, callers=1, requests=30)
+
+            assert (load.errors, len(load.requests())) == ({}, 30)
+            assert 0 < len(compared) < 10
+
+
+def test_a_fault_that_cannot_happen_fails_the_test(cluster):
+    def args(number):
+        return (number,) if not any(each.error for each in cluster.faults.log) else next(iter(()))
+
+    with pytest.raises(LoadTestError, match="could not happen: node-1 paused at 0 s") as raised:
+        load_test(cluster, "echo", args=args, faults=[(0, Pause("node-1"))], **ENDLESS)
+
+    assert raised.value.load.status is RunStatus.FAILED
+
+
+@pytest.mark.parametrize("way", ["memory", pytest.param("processes", marks=pytest.mark.slow)])
+def test_the_status_has_the_steps_that_wait_at_the_entry_node(way, tmp_path):
+    def blocked(path):
+        while not path.exists():
+            time.sleep(0.01)
+
+    seen = []
+    with LocalCluster(1, slots=1, processes=way == "processes") as cluster:
+        cluster.register(blocked)
+        stop = cluster.watch(seen.append)
+        runs = [cluster.submit(Workflow([Step("s", "blocked", (tmp_path / "go",))])) for _ in range(12)]
+
+        until(lambda: seen and cluster_load(seen[-1]).work == "1 step running, 11 waiting")
+        if way == "memory":
+            with Client(cluster.url) as client:
+                until(lambda: cluster_load(client.status()).work == "1 step running, 11 waiting")
+        (tmp_path / "go").touch()
+        for run in runs:
+            run.wait()
+        until(lambda: not seen[-1].queued)
+        stop()
 
 
 def test_the_store_and_the_history_keep_only_the_runs_of_the_user(tmp_path):

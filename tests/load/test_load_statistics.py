@@ -9,7 +9,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from mpreg_lab.load import charts, reports, statistics
+from mpreg_lab.load import charts, graph, reports, statistics
+from mpreg_lab.load.account import Demands, NodeFacts, Parts
 from mpreg_lab.load.findings import finding, share_text
 from mpreg_lab.load.plan import load_plan
 from mpreg_lab.load.statistics import OK, Example, LevelTally, Measurement, Requests, Series
@@ -23,14 +24,15 @@ class Load:
         self.plan = load_plan(callers, None, seconds, 0, 30, expect)
         self.requests = Requests()
         self.series = Series(self.requests, self.plan.total_s)
-        self.tally = LevelTally(self.plan, self.plan.levels[0], self.requests, 0)
+        self.tally = LevelTally(self.plan, self.plan.levels[0], self.requests, 0, seconds, math.inf)
 
     def add(self, latencies_s, per_second=100, outcome=OK):
         for latency_s in latencies_s:
             self.tally.add(len(self.requests), len(self.requests) / per_second, latency_s, 0, outcome)
 
     def measured(self, now_s, *, has_ended=True):
-        levels = (self.tally.figures(now_s, is_exact=has_ended, is_complete=has_ended),)
+        self.tally.is_closed = has_ended
+        levels = (self.tally.figures(now_s, is_exact=has_ended),)
         status = RunStatus.DONE if has_ended else RunStatus.RUNNING
         points = self.series.points(now_s, has_ended=has_ended)
         return Measurement("", self.plan, status, "", now_s, levels, None, points, (), None, None, ())
@@ -131,18 +133,23 @@ def test_the_texts_of_users_stay_text():
     load = Load(callers=(1, 2))
     load.add([0.1] * 5)
     load.add([0.1], outcome=text)
-    load.tally.times_of("step", text).add(text, 0.09, 0, 0.01)
+    times = load.tally.ledger.step("step", text, (), lambda *_: Demands()).on(text)
+    load.tally.ledger.add_call(times, 0.1, 10, Parts(), 0.09, 0.01, 0)
     record = RunRecord(StepTable(["step"], [text], [()], [()]))
     faults = (FaultNote(0.5, FaultKind.KILL, text),)
     measured = replace(
         load.measured(1), name=text, graph=record, faults=faults, failures=(Example(text, 0, record, text),)
     )
 
+    (level,) = measured.levels
+    measured = replace(measured, levels=(replace(level, account=replace(level.account, nodes=(NodeFacts(text, 1),))),))
+
+    assert "<b a" not in reports.document(measured)
     assert "<b a" not in reports.html(measured) + reports.comparison_html({text: measured, "b": measured})
     assert "\x1b" not in reports.text(measured)
     for svg in (
         charts.both_svg(measured),
-        charts.graph_svg(measured),
-        charts.curve_svg({text: measured, "": measured}),
+        graph.graph_svg(measured, 900, has_tips=True),
+        charts.comparison_svg({text: measured, "": measured}),
     ):
         assert any('<b a="1">' in each for each in ElementTree.fromstring(svg).itertext())

@@ -112,7 +112,10 @@ def test_callers_find_the_known_throughput_and_latency(way):
     assert list(frame["p50_s"]) == about([0.05, 0.05, 0.2]) == list(frame["p95_s"])
     assert not frame["errors"].any()
     assert not frame["generator_limited"].any()
-    assert load.finding == "Throughput levels off at 40 per second from 2 callers. Requests wait for serve on a, b."
+    assert load.finding == (
+        "Throughput levels off at 40 per second from 2 callers. Requests wait for serve on a, b. "
+        "The slots are 100% busy: add slots or nodes."
+    )
     assert load.slowest.record.duration_s == about(0.2)
     assert (load.status, load.faults) == (RunStatus.DONE, ())
 
@@ -129,8 +132,8 @@ def test_latency_grows_at_a_rate_above_the_capacity():
     overloaded = requests[requests["rate"] == 60]
     assert overloaded["latency_s"].iloc[::2].is_monotonic_increasing
     assert list(overloaded["began_s"]) == pytest.approx([3 + number / 60 for number in range(180)], abs=1e-3)
-    (times,) = load._measured.levels[1].steps.values()  # Those of a sample.
-    assert (times.queued_s + times.ran_s) / times.calls == pytest.approx(overloaded["latency_s"].mean(), rel=0.05)
+    (times,) = load._measured.levels[1].steps.values()
+    assert (times.queued_s + times.ran_s) / times.calls == pytest.approx(overloaded["latency_s"].mean(), rel=1e-3)
     assert load.finding.startswith("Throughput keeps up with 20 per second, but reaches only 40 of 60 per second.")
 
 
@@ -223,14 +226,14 @@ def test_a_slow_generator_is_named(level):
 def test_the_finding_names_the_step_and_the_nodes_where_requests_wait():
     load = load_of(INFERENCE, PIPELINE, callers=(1, 4), seconds=1)
 
-    assert load.finding.endswith("Requests wait for serve on gpu-1, gpu-2.")
+    assert "Requests wait for serve on gpu-1, gpu-2." in load.finding
     assert set(load.slowest.record.steps) == {"features", "label"}
 
 
 def test_a_brief_step_in_the_queue_is_not_blamed_for_the_slots_of_another():
     shared = Workflow([Step("features", "extract"), Step("label", "serve", (Ref("features"),))])
 
-    assert load_of(shared, callers=8, seconds=1).finding.endswith("Requests wait for serve on a, b.")
+    assert "Requests wait for serve on a, b." in load_of(shared, callers=8, seconds=1).finding
 
 
 def test_without_a_queue_the_finding_names_the_longest_step_or_a_slow_link():

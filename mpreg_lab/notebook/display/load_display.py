@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import math
 import threading
 import weakref
 from typing import TYPE_CHECKING
@@ -12,7 +13,7 @@ from IPython.display import display
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.load import reports
-from mpreg_lab.load.findings import finding, misses, notes
+from mpreg_lab.load.findings import finding, has_failed, notes
 from mpreg_lab.load.generator import LoadTest
 from mpreg_lab.load.result import LoadResult
 from mpreg_lab.load.statistics import Measurement
@@ -28,6 +29,7 @@ if TYPE_CHECKING:
     from mpreg_lab.notebook.widgets.run_view import RunView
 
 _EVERY_S = 0.5
+_USUAL_PROBES = 8
 _REST = 50
 """An update is followed by at least this multiple of its processor time without one. The load needs the interpreter."""
 
@@ -53,14 +55,15 @@ def state_of(measured: Measurement, opened: str = "") -> LoadState:
     is_running = measured.status is RunStatus.RUNNING
     columns, *rows = reports.table(measured)
     plan = measured.plan
-    done = sum(figures.is_complete for figures in measured.levels)
-    if measured.levels and not measured.levels[-1].is_complete:
-        done += min(1.0, (measured.now_s - measured.levels[-1].began_s) / plan.level_s)  # type: ignore[assignment]
+    done: float = sum(figures.is_complete for figures in measured.levels)
+    if measured.levels and not (last := measured.levels[-1]).is_complete:
+        by_time = (measured.now_s - last.began_s) / plan.seconds_of(last.level)
+        done += min(1.0, max(by_time, last.calls / (plan.requests or math.inf)))
     return LoadState(
-        RunStatus.FAILED if measured.status is RunStatus.DONE and misses(measured) else measured.status,
+        RunStatus.FAILED if measured.status is RunStatus.DONE and has_failed(measured) else measured.status,
         reports.headline(measured),
         reports.progress(measured),
-        round(done / len(plan.levels), 3) if is_running else 1.0,
+        round(done / (len(plan.levels) or max(_USUAL_PROBES, done + 1)), 3) if is_running else 1.0,
         "" if is_running else finding(measured),
         columns,
         rows,
@@ -81,6 +84,7 @@ class LoadDisplay:
         self._measured = test.measurement()
         self._lock = threading.RLock()
         self._opened = ""
+        self._width_px: float = reports.PAGE_PX
         self._run_view: RunView | None = None
         self._is_over = threading.Event()
         self._guard = ViewGuard()
@@ -101,7 +105,7 @@ class LoadDisplay:
 
             from mpreg_lab.notebook.widgets.load_view import LoadView
 
-        self.view = LoadView(self._cancel_test, self._open_run)
+        self.view = LoadView(self._cancel_test, self._open_run, self._resize)
         self._guard.widgets.add(self.view)
         self._box = VBox([self.view])
         self._guard.widgets.add(self._box)
@@ -128,7 +132,13 @@ class LoadDisplay:
             self._guard.draw(self._draw)
 
     def _draw(self) -> None:
-        self.view.update(state_of(self._measured, self._opened), reports.pictures(self._measured))
+        pictures = reports.pictures(self._measured, self._width_px, has_tips=True)
+        self.view.update(state_of(self._measured, self._opened), pictures)
+
+    def _resize(self, width_px: int) -> None:
+        with self._lock:
+            self._width_px = width_px
+            self._guard.draw(self._draw)
 
     def finish(self, result: LoadResult) -> None:
         """Show the result, live and for saved notebooks."""

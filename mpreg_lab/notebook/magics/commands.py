@@ -6,6 +6,7 @@ A command without a method of its own is described here, the others by the docst
 from __future__ import annotations
 
 import argparse
+import re
 import shlex
 import subprocess
 import sys
@@ -48,6 +49,8 @@ from mpreg_lab.workflow.steps.text import plain
 
 if TYPE_CHECKING:
     import pandas as pd
+
+    from mpreg_lab.load.result import LoadResult
 
 _EXIT_S = 5.0
 _MOST_DIGITS = 9
@@ -360,6 +363,8 @@ def fault_script(cluster: Launched, words: Sequence[str]) -> list[tuple[float | 
         at_s = None
         if name == "at":
             try:
+                if arguments[1] in ("s", "ms", "min"):
+                    arguments[:2] = ["".join(arguments[:2])]
                 at_s, name, arguments = delay(arguments[0]), arguments[1], arguments[2:]
             except (IndexError, argparse.ArgumentTypeError) as exc:
                 raise MagicError("%mpreg faults at: expected seconds from now, and a fault: at 0.5 kill b") from exc
@@ -625,7 +630,7 @@ def _export(
     force: bool = False,
     cluster: str | None = None,
 ) -> None:
-    """Write a run to a file. The name of the file determines the format: `%mpreg export run.svg`.
+    """Write a run or a load test to a file. The name of the file determines the format: `%mpreg export run.svg`.
 
     Args:
         file: The file to write
@@ -635,8 +640,12 @@ def _export(
     path = files.user_path(file)
     name = format or _format_of(path)
     endings, what = _FORMATS[name]
-    exported = notebook.run(run, cluster)
+    exported = _load_test(notebook, run) or notebook.run(run, cluster)
     write = getattr(exported, f"to_{name}", None)
+    if not isinstance(exported, SavedRun):
+        what = "the load test, for " + ("any browser" if name == "html" else "%mpreg open")
+        if write is None:
+            raise MagicError(f"%mpreg export: a load test is written as .html or .json, not as {name}")
     if write is None:
         raise MagicError(_ONLY_RECORD.format("export", "be written as a script"))
     if path.is_dir():
@@ -648,6 +657,13 @@ def _export(
     except OSError as exc:
         raise MagicError(f"%mpreg export: {path} cannot be written: {exc.strerror}") from exc
     notebook.say(f"wrote {path}: {what}")
+
+
+def _load_test(notebook: Notebook, word: str) -> LoadResult | None:
+    """Return the result of a load test by its variable. Without one, that package has not been imported."""
+    module = sys.modules.get("mpreg_lab.load.result")
+    held = notebook.names.get(word)
+    return held if module is not None and isinstance(held, module.LoadResult) else None
 
 
 def _format_of(path: Path) -> str:
@@ -668,17 +684,24 @@ def _format_of(path: Path) -> str:
         "%mpreg open run.json -o saved": "keep the run in a variable, for %mpreg compare",
     },
 )
-def _open(notebook: Notebook, file: str, *, out: str | None = None) -> SavedRun:
-    """Show a run that %mpreg export or run.to_json wrote as JSON. Nothing in the file is executed.
+def _open(notebook: Notebook, file: str, *, out: str | None = None) -> SavedRun | LoadResult:
+    """Show a run or a load test that %mpreg export or to_json wrote as JSON. Nothing in the file is executed.
 
     Args:
         file: The file to read
     """
     path = files.user_path(file)
     try:
-        run = SavedRun.from_json(files.read_bytes(path, signature='"mpreg_lab run"'))
+        data = files.read_bytes(path, signature='"mpreg_lab ')
     except OSError as exc:
         raise MagicError(f"%mpreg open: {path} cannot be read: {exc.strerror}") from exc
+    run: SavedRun | LoadResult
+    if re.search(rb'"format": ?"mpreg_lab load test"', data[:200].replace(b"\0", b"")):
+        from mpreg_lab.load.result import LoadResult
+
+        run = LoadResult.from_json(data)
+    else:
+        run = SavedRun.from_json(data)
     if out:
         notebook.names[out] = run
     return run

@@ -2,46 +2,47 @@
 
 from __future__ import annotations
 
-import argparse
-from collections.abc import Callable, Iterator, Sequence
+import math
+import re
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
 from io import StringIO
-from itertools import islice
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from mpreg_lab import runtime
 from mpreg_lab.cluster.local import Launched
-from mpreg_lab.errors import MagicError
+from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.clusters import AnyCluster, Notebook
-from mpreg_lab.notebook.command_line import Command, Parameter, delay, identifier, number_above_zero, seconds, whole
+from mpreg_lab.notebook.command_line import Command, Parameter, delay, number_above_zero, seconds, typed_line, whole
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow, build
 from mpreg_lab.notebook.workflow.options import WorkflowOptions
 from mpreg_lab.notebook.workflow.reading import WorkflowCell, read_cell
 from mpreg_lab.support.frames import importing_much
-from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Workflow
+
+from .load_data import MAGIC, Each, arguments_with, read_each, rows_of, side_by_side, values_of, with_quoted_code
+from .load_messages import about_values, without_assign
 
 if TYPE_CHECKING:
     from mpreg_lab.cluster.faults import Action
     from mpreg_lab.load.generator import LoadTest
+    from mpreg_lab.load.plan import LoadPlan
+    from mpreg_lab.load.requests import Varied
     from mpreg_lab.load.result import LoadResult
 
-_MAGIC = "%%mpreg_load"
-MOST_ITEMS = 200
-"""The cell is built for each item of `--each`, which takes some milliseconds."""
-
-
-class Each(NamedTuple):
-    """The option `--each row=rows`."""
-
-    variable: str
-    code: str
-
-
-def _each(text: str) -> Each:
-    variable, _, code = text.partition("=")
-    if not code.strip():
-        raise argparse.ArgumentTypeError(f"{text!r} is not a name and its values, such as row=rows")
-    return Each(identifier(variable.strip()), code.strip())
+_WARM_UP_S = float("0.5")
+"""An object of its own, so that `--warm-up 0.5` can be told from no option. See `load.plan.WARM_UP_S`."""
+_SLOW_BUILD_S = 5.0
+_LEVELS = re.compile(r"(?<!\S)(--callers|--rate)[=\s]\s*([\d.]+(?:\s*,\s*[\d.]+|\s+[\d.]+(?![^\s,]))+)(?!\S)")
+_OF_OTHER_TOOLS = {
+    **dict.fromkeys(("--users", "-u", "--vus", "--concurrency", "--connections", "--clients"), "--callers"),
+    **dict.fromkeys(("--duration", "-d", "--run-time", "--time", "-t"), "--seconds"),
+    **dict.fromkeys(("--iterations", "-n", "--count"), "--requests"),
+    **dict.fromkeys(("--rps", "--qps"), "--rate"),
+    **dict.fromkeys(("--threshold", "--thresholds"), "--expect"),
+}
 
 
 class LoadCell(NamedTuple):
@@ -55,12 +56,13 @@ class LoadCell(NamedTuple):
         name: str = "",
         *,
         callers: Sequence[int] | None = None,
-        rate: Sequence[float] | None = None,
+        rate: Sequence[float | str] | None = None,
         seconds: float | None = None,
-        each: Each | None = None,
+        requests: int | None = None,
+        each: Sequence[Each] | None = None,
         expect: Sequence[str] | None = None,
-        faults: str | None = None,
-        warm_up: float = 0.5,
+        faults: Sequence[str] | None = None,
+        warm_up: float = _WARM_UP_S,
         timeout: float = 30,
         cluster: str | None = None,
         out: str | None = None,
@@ -72,25 +74,33 @@ class LoadCell(NamedTuple):
             name: The name of the test in views
             callers: For each level, so many callers wait for an answer and send the next request. Default: 1, 2, 4 and
                 so on
-            rate: For each level, so many requests are due each second
+            rate: For each level, so many requests are due each second. `auto` searches for the highest rate that is
+                kept within the limits
             seconds: The duration of each level. Default: about 10 for all
-            each: Give the variable the next of the values in each request
+            requests: End each level after so many requests
+            each: Give the variable the next of the values, or the next row of a table, in each request. Can be repeated
             expect: Raise an error if a level misses one of these limits
-            faults: Inject these faults, as %mpreg faults does. Their seconds count from the first level
-            warm_up: The seconds of load before the first level, which are not counted
+            faults: Inject these faults, as %mpreg faults does. Their seconds count from the first level. Can be
+                repeated
+            warm_up: The seconds of load before the first level, which are not counted. Default: 0.5, or none with
+                --requests
             timeout: A request fails if it takes longer
             out: Keep the result in this variable, even if the test fails
             plain: Show the result as text
         """
         with importing_much():  # Other magics do not need them.
-            from mpreg_lab.load.plan import load_plan
+            from mpreg_lab.load.plan import AUTO, WARM_UP_S, limits_in, load_plan
             from mpreg_lab.load.running import prepare, run_test
             from mpreg_lab.notebook.display.load_display import LoadDisplay, show_text
 
-        plan = load_plan(callers, rate, seconds, warm_up, timeout, expect or ())
+        if rate is not None and AUTO in rate and len(rate) > 1:
+            raise MagicError(f"{MAGIC}: --rate auto chooses its rates. Give either auto or numbers")
+        rates: Any = AUTO if rate is not None and AUTO in rate else rate
+        warm_up = WARM_UP_S if warm_up is _WARM_UP_S else warm_up
+        plan = load_plan(callers, rates, seconds, warm_up, timeout, limits_in(expect or ()), requests)
         notebook = self.notebook
         options = WorkflowOptions(notebook, name, cluster=cluster, no_assign=True, keep="returned")
-        target, workflows = self._workflows(options, each)
+        target, work = self._work(options, each or (), plan)
 
         def show(test: LoadTest) -> Callable[[LoadResult], object]:
             display = None if notebook.silent or notebook.plain or plain else LoadDisplay(test)
@@ -105,96 +115,122 @@ class LoadCell(NamedTuple):
 
             return keep
 
-        run_test(prepare(target, workflows, (), None, plan, _script(target, faults), name), show)
+        run_test(prepare(target, work, (), None, plan, _script(target, faults or ()), name), show)
 
-    def _workflows(self, options: WorkflowOptions, each: Each | None) -> tuple[AnyCluster, list[Workflow]]:
+    def _work(
+        self, options: WorkflowOptions, each: Sequence[Each], plan: LoadPlan
+    ) -> tuple[AnyCluster, list[Workflow] | Varied]:
         """Return the cluster, and the workflows that the requests take in turn."""
-        names = self.notebook.names
-        if each is None:
-            cluster, built, messages = self._build(options)
-            workflows = [built.workflow]
-        else:
-            first, *others = self._items(each)
-            with _restoring(names, each.variable):
-                names[each.variable] = first
-                cluster, built, messages = self._build(options)
-                if each.variable not in built.read.mentioned.read:
-                    raise MagicError(f"{_MAGIC}: --each varies {each.variable!r}, but the cell does not use that name")
-                workflows = [built.workflow]
-                for item in others:
-                    names[each.variable] = item
-                    workflows.append(self._build(options)[1].workflow)
-        if calls := [line(call.text, 40) for call in built.read.draft.nested()]:
-            remedy = "To include such a call in each request, give it a line of its own"
-            messages += f"{listed(calls, 3)} ran in the notebook, before the load. {remedy}"
-        if messages:
-            self.notebook.say(messages.rstrip("\n"))
-        return cluster, workflows
+        from mpreg_lab.load.requests import Place, Varied
 
-    def _items(self, each: Each) -> list[object]:
-        try:
-            # This evaluates the user's own expression in their own notebook.
-            items = list(islice(eval(each.code, self.notebook.names), MOST_ITEMS + 1))  # noqa: S307
-        except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
-            raise MagicError(f"{_MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
-        if not items:
-            raise MagicError(f"{_MAGIC}: --each needs at least one value, but {each.code} has none")
-        if len(items) > MOST_ITEMS:
-            self.notebook.say(f"The requests take the first {MOST_ITEMS} values of {each.code} in turn.")
-        return items[:MOST_ITEMS]
+        names, values = self.notebook.names, {}
+        for option in each:
+            values[option.variable], left_out = values_of(option, names)
+            self._say(left_out)
+        variables = side_by_side(values) if values else iter([{}])
+        with _restoring(names, values):
+            names.update(next(variables))
+            cluster, built, messages = self._build(options)
+            if unused := sorted(values.keys() - built.read.mentioned.read):
+                raise MagicError(f"{MAGIC}: --each varies {unused[0]!r}, but the cell does not use that name")
+            self._say("\n".join([*without_assign(messages).splitlines(), *about_values(built, values)]))
+            if values and (arguments := arguments_with(values, built)) is not None:
+                places = [Place(argument.step, argument.slot) for argument in arguments]
+                return cluster, Varied(built.workflow, places, rows_of(arguments, variables, names))
+            count = int(min(max(map(len, values.values()), default=1), plan.most_requests))
+            return cluster, [built.workflow, *self._rebuilt(options, islice(variables, count - 1), count)]
+
+    def _rebuilt(self, options: WorkflowOptions, later: Iterator[dict[str, object]], count: int) -> Iterator[Workflow]:
+        """Build the cell for each further set of variables."""
+        began_s, is_told = runtime.monotonic(), False
+        for done, variables in enumerate(later, 1):
+            self.notebook.names.update(variables)
+            yield self._build(options)[1].workflow
+            took_s = runtime.monotonic() - began_s
+            if not is_told and took_s > _SLOW_BUILD_S / 10 and took_s / done * count > _SLOW_BUILD_S:
+                is_told = True
+                self._say(
+                    f"Preparing {count:,} values takes about {duration(math.ceil(took_s / done * count))}, because the "
+                    "cell is built for each. That is not needed if they are only used in the arguments of calls"
+                )
+
+    def _say(self, text: str) -> None:
+        if text:
+            self.notebook.say(text)
 
     def _build(self, options: WorkflowOptions) -> tuple[AnyCluster, BuiltWorkflow, str]:
         """Return the cluster, the workflow, and the messages about the text, which are the same for each item."""
         cell = WorkflowCell(options, self.text)
         with cell.without_traceback():
-            with redirect_stdout(StringIO()) as messages:
-                read = read_cell(cell)
+            try:
+                with redirect_stdout(StringIO()) as messages:
+                    read = read_cell(cell)
+            except NotationError as error:
+                error.args = tuple([without_assign(each) if isinstance(each, str) else each for each in error.args])
+                raise
             flow = None if read is None else read.draft.translation()[1].flow
             if flow is not None and flow.rules.here:
                 raise MagicError(
-                    f"{_MAGIC}: the cell cannot be repeated on the cluster, because {flow.rules.reason}. Create such a "
+                    f"{MAGIC}: the cell cannot be repeated on the cluster, because {flow.rules.reason}. Create such a "
                     "value inside a function, or move the line to an earlier cell"
                 )
             built = None if read is None else build(read)
         if built is None or built.cluster is None or not built.workflow.steps:
-            raise MagicError(f"{_MAGIC}: the cell has no steps to repeat. Write at least one, such as: echo('hi')")
+            raise MagicError(f"{MAGIC}: the cell has no steps to repeat. Write at least one, such as: echo('hi')")
         return built.cluster, built, messages.getvalue()
 
 
 @contextmanager
-def _restoring(names: dict[str, Any], variable: str) -> Iterator[None]:
-    before = {variable: names[variable]} if variable in names else {}
+def _restoring(names: dict[str, Any], variables: Collection[str]) -> Iterator[None]:
+    before = {variable: names[variable] for variable in variables if variable in names}
     try:
         yield
     finally:
-        names.pop(variable, None)
+        for variable in variables:
+            names.pop(variable, None)
         names.update(before)
 
 
-def _script(cluster: AnyCluster, faults: str | None) -> list[tuple[float, Action]]:
-    if not faults:
+def _script(cluster: AnyCluster, faults: Sequence[str]) -> list[tuple[float, Action]]:
+    if not any(faults):
         return []
     from .commands import command, fault_script
 
     if not isinstance(cluster, Launched):
-        raise MagicError(f"{_MAGIC}: --faults needs a cluster that this notebook has started")
-    return [(at_s or 0.0, action) for at_s, action in fault_script(cluster, command("faults").words(faults))]
+        raise MagicError(f"{MAGIC}: --faults needs a cluster that this notebook has started")
+    scripts = (fault_script(cluster, command("faults").words(text)) for text in faults)
+    return [(at_s or 0.0, action) for at_s, action in chain.from_iterable(scripts)]
 
 
-LOAD = Command(
-    _MAGIC,
+def _rate(text: str) -> float | str:
+    return "auto" if text.lower() == "auto" else number_above_zero(text)
+
+
+class _LoadCommand(Command):
+    def words(self, line: str) -> list[str]:
+        """Also accept levels with commas, and code with quotes after `--each`."""
+        line = _LEVELS.sub(lambda found: f"{found[1]} {found[2].replace(',', ' ')}", typed_line(self.magic, line))
+        return super().words(with_quoted_code(line))
+
+
+LOAD = _LoadCommand(
+    MAGIC,
     LoadCell.run,
     callers=Parameter("N", read=whole, takes_several=True),
-    rate=Parameter("N", read=number_above_zero, takes_several=True),
+    rate=Parameter("N", read=_rate, takes_several=True),
     seconds=Parameter("SECONDS", read=seconds),
-    each=Parameter("VARIABLE=VALUES", read=_each),
+    each=Parameter("VARIABLE=VALUES", read=read_each, repeats=True),
     expect=Parameter("LIMIT", takes_several=True),
-    faults=Parameter("FAULTS"),
+    faults=Parameter("FAULTS", repeats=True),
+    requests=Parameter("N", read=whole),
     warm_up=Parameter("SECONDS", read=delay),
+    instead=_OF_OTHER_TOOLS,
     examples={
         "%%mpreg_load --callers 1 2 4 8 -o load": "four levels",
         "%%mpreg_load --rate 50 --each row=rows": "another row in each request",
         '%%mpreg_load --expect "p95<200ms" "errors<1%"': "fail if a level misses these",
+        '%%mpreg_load --rate auto --expect "p95<300ms"': "find the capacity",
+        "%%mpreg_load --rate 5 50 5": "a spike",
         '%%mpreg_load --rate 50 --faults "at 4 kill b"': "lose a node under load",
     },
 )

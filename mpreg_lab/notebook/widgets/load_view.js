@@ -13,6 +13,44 @@ import { ViewInput } from "./view_input.js";
 
 /** @typedef {{ state: LoadState, pictures: [string, string][], marks: Record<RunStatus, string> }} LoadTraits */
 
+const RESIZE_MS = 100;
+const TIP_GAP_PX = 14;
+
+/**
+ * A chart as an element. The texts of its areas become attributes, because the browser shows a title only after a delay.
+ *
+ * @param {[string, string]} picture Its description, and its SVG, in which Python has escaped the texts of users.
+ */
+function createChart([description, svg]) {
+  const chart = document.adoptNode(new DOMParser().parseFromString(svg, "image/svg+xml").documentElement);
+  chart.setAttribute("aria-label", description);
+  chart.querySelector("style")?.remove();
+  for (const title of chart.querySelectorAll(".tip title")) {
+    title.parentElement?.setAttribute("data-tip", title.textContent ?? "");
+    title.remove();
+  }
+  return chart;
+}
+
+/**
+ * Shows the values of the area under the pointer beside it.
+ *
+ * @param {HTMLElement} tip
+ * @param {HTMLElement} root
+ * @param {PointerEvent} event
+ */
+function showTip(tip, root, { target, clientX, clientY }) {
+  const text = target instanceof Element ? target.getAttribute("data-tip") : null;
+  tip.hidden = !text;
+  if (!text) return;
+  setText(tip, text);
+  const frame = root.getBoundingClientRect();
+  const [x, y] = [clientX - frame.left, clientY - frame.top];
+  const fits = x + TIP_GAP_PX + tip.offsetWidth < frame.width;
+  tip.style.left = `${Math.max(0, fits ? x + TIP_GAP_PX : x - TIP_GAP_PX - tip.offsetWidth)}px`;
+  tip.style.top = `${Math.min(y + TIP_GAP_PX, frame.height - tip.offsetHeight - 4)}px`;
+}
+
 /**
  * @param {Model<LoadTraits>} model
  * @param {HTMLElement} parent
@@ -36,13 +74,36 @@ function createLoadView(model, parent) {
   const levels = element("div", { class: "mpreg-load-levels" });
   const notes = element("div", { class: "mpreg-load-notes mpreg-muted" });
   const runs = element("div", { class: "mpreg-load-runs" });
+  const tip = element("div", { class: "mpreg-load-tip", role: "tooltip", hidden: true });
   const root = element(
     "div",
     { class: "mpreg-wait mpreg-load-test tex2jax_ignore mathjax_ignore" },
     element("div", { class: "mpreg-header" }, mark, headline, progress, cancel),
     element("div", { class: "mpreg-progress", "aria-hidden": "true" }, done),
     element("div", { class: "mpreg-load-body" }, finding, pictures, levels, notes, runs),
+    tip,
   );
+  pictures.addEventListener("pointermove", (event) => showTip(tip, root, event));
+  pictures.addEventListener("pointerleave", (event) => showTip(tip, root, event));
+
+  // Python draws the charts for this width. Without a kernel, they only shrink.
+  let width = 0;
+  let timer = 0;
+  const tellWidth = () => {
+    const now = Math.floor(pictures.getBoundingClientRect().width);
+    if (!now || now === width) return;
+    width = now;
+    try {
+      sendMessage(model, { kind: "resize", width });
+    } catch {
+      sizes.disconnect();
+    }
+  };
+  const sizes = new ResizeObserver(() => {
+    clearTimeout(timer);
+    timer = setTimeout(tellWidth, RESIZE_MS);
+  });
+  sizes.observe(pictures);
 
   /** @param {string[]} texts */
   const createRow = (texts) =>
@@ -69,13 +130,15 @@ function createLoadView(model, parent) {
     redraw(levels, state.rows.length ? createTable("", state.columns, numeric, state.rows.map(createRow)) : null);
     setText(notes, state.notes.join("\n"));
     redraw(runs, ...state.runs.map(createRunButton));
-    redraw(pictures, ...model.get("pictures").map(([alt, src]) => element("img", { alt, src })));
+    redraw(pictures, ...model.get("pictures").map(createChart));
   };
   parent.append(root);
   update();
   const input = new ViewInput(root);
   const stops = [
     () => input.dispose(),
+    () => sizes.disconnect(),
+    () => clearTimeout(timer),
     onChange(model, ["state", "pictures"], () => input.afterPress(update)),
     followTheme(root),
     hideSavedCopies(root, model).show,

@@ -16,15 +16,18 @@ from mpreg_lab.workflow.record import RunStatus, StepStatus
 
 from . import View, script, source
 
+_NARROWEST_PX = 360
+_WIDEST_PX = 4000
 _LOOKS = {state: LOOKS[state] for state in map(StepStatus, RunStatus)}
 
 
 class LoadView(View):
-    """Shows the finding, the charts and the levels. The charts are the same images as in a saved notebook.
+    """Shows the finding, the charts and the levels.
 
     Args:
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         open_run: Called with the outcome of the request to show, or with an empty text, on the same thread.
+        resize: Called with the width that the charts have in the page, on the same thread.
     """
 
     _esm = script("load_view.js")
@@ -34,11 +37,13 @@ class LoadView(View):
     state = traitlets.Dict().tag(sync=True)
     """A LoadState."""
     pictures = traitlets.List(traitlets.List(traitlets.Unicode())).tag(sync=True)
-    """The description and the data URI of each chart."""
+    """The description and the SVG of each chart."""
     marks = traitlets.Dict().tag(sync=True)
 
-    def __init__(self, cancel: Callable[[], object], open_run: Callable[[str], object]) -> None:
-        self._cancel, self._open_run = cancel, open_run
+    def __init__(
+        self, cancel: Callable[[], object], open_run: Callable[[str], object], resize: Callable[[int], object]
+    ) -> None:
+        self._cancel, self._open_run, self._resize = cancel, open_run, resize
         super().__init__(marks={state.value: look.mark for state, look in _LOOKS.items()})
 
     def update(self, state: LoadState, pictures: Mapping[str, str]) -> None:
@@ -53,3 +58,5 @@ class LoadView(View):
                 self._cancel()
             case {"kind": "open", "outcome": str(outcome)}:
                 self._open_run(outcome)
+            case {"kind": "resize", "width": int(width_px)}:
+                self._resize(min(max(width_px, _NARROWEST_PX), _WIDEST_PX))

@@ -123,7 +123,11 @@ def run_page(
     # A cell has these sentences above its view, whose header has them only as a tooltip.
     head += [f'<p style="{_WARNING}">{escape(Mask()(plain(notice.text)))}</p>' for notice in notices_of(record)]
     view = run_html(record, results, rich=True, has_additions=True, variables=variables, figures=figures)
-    body = f"<header>{''.join(head)}</header>{view}"
+    return page(title, f"<header>{''.join(head)}</header>{view}")
+
+
+def page(title: str, body: str) -> str:
+    """Return a document that can load and execute nothing. Both arguments are HTML."""
     return _PAGE.format(policy=escape(POLICY), title=title, style=_STYLE, body=body)
 
 

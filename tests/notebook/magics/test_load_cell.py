@@ -9,7 +9,7 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, MpregError, NotationError, RoutingError
-from mpreg_lab.notebook.magics import load_cell
+from mpreg_lab.notebook.magics import load_cell, load_data
 from scripts.notebooks import METADATA, execute
 from tests.notebook.magics.test_magics import run
 from tests.notebook.magics.test_magics import shell as shell
@@ -22,6 +22,7 @@ def extract(row): return row["x"]
 def predict(x): seen.append(x)
 """
 LOAD = "%%mpreg_load --seconds 0.05 --warm-up 0 -o load"
+COUNTED = "%%mpreg_load -o load --callers 1 --requests"
 
 
 @pytest.fixture
@@ -49,14 +50,108 @@ def test_requests_take_the_values_in_turn_and_assign_nothing(shell, names):
     assert shown == f"{names['load']!r}\n"
 
 
-def test_plain_python_gets_the_values_too(shell, names, monkeypatch):
-    monkeypatch.setattr(load_cell, "MOST_ITEMS", 2)
+def test_plain_python_gets_the_values_too(shell, names):
+    attempt(shell, f'{COUNTED} 4 --each row=rows\nif row["x"]:\n    predict(10 * row["x"])')
 
-    _, shown = attempt(shell, f'{LOAD} --callers 4 --each row=rows\nif row["x"]:\n    predict(10 * row["x"])')
-
-    assert set(names["seen"]) == {10, 20}
-    assert "the first 2 values of rows" in shown
+    assert names["seen"] == [10, 20, 30, 10]
     assert "row" not in names
+
+
+def test_each_of_many_values_is_used_once_and_the_cell_is_built_once(shell, names, monkeypatch):
+    builds, build = [], load_cell.build
+    monkeypatch.setattr(load_cell, "build", lambda read: builds.append(read) or build(read))
+    run(shell, "many = [{'x': n} for n in range(300)]")
+
+    attempt(shell, f'{COUNTED} 300 --each row=many\nx = extract(row=row) @ "cpu"\npredict((x, 1)) | retries(1)')
+
+    assert names["seen"] == [(n, 1) for n in range(300)]
+    assert (len(builds), len(names["load"].requests())) == (1, 300)
+
+
+def test_each_takes_data_as_people_have_it(shell, names):
+    run(shell, "import itertools, pandas, polars, pyarrow\ndata = {'x': [1, 2], 'y': [0.5, 1.5]}\nx = 'y'")
+    run(shell, "table, other, arrow = pandas.DataFrame(data), polars.DataFrame(data), pyarrow.table(data)")
+    rows = [{"x": 1, "y": 0.5}, {"x": 2, "y": 1.5}]
+    for options, argument, expected in [
+        *[(f"--each row={each}", "row", rows) for each in ("table", "other", "arrow", "table.to_dict('records')")],
+        ('--each row=table["x"]', "row", [1, 2]),
+        ("--each=row=table['x']", "row", [1, 2]),
+        ("""--each row=table["'x'"]""", "row", [1, 2]),
+        ("""--each "row=table['x']" """, "row", [1, 2]),
+        ('--each row="[1, 2]"', "row", [1, 2]),
+        ('--each row=["a b", "# c"]', "row.upper()", ["A B", "# C"]),
+        ("--each row=table", 'row["x"] + row["y"]', [1.5, 3.5]),
+        ("--each a=[1,2] --each b='[5]'", "(a, b)", [(1, 5), (2, 5)]),
+        ("--each row=itertools.count(7)", "row", [7, 8]),
+    ]:
+        names["seen"].clear()
+
+        error, _ = attempt(shell, f"{COUNTED} 2 {options}\npredict({argument})")
+
+        assert (error, repr(names["seen"])) == (None, repr(expected)), options
+
+
+def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
+    monkeypatch.setattr(load_data, "MOST_VALUES", 3)
+
+    said = [attempt(shell, f"{COUNTED} 1 --each n=range({count})\npredict(n)")[1] for count in (3, 4)]
+
+    assert ["the first 3 values of range" in each for each in said] == [False, True]
+
+
+def test_a_draw_or_a_counter_that_gives_all_requests_one_value_is_named(shell, names):
+    run(shell, "import itertools, random, numpy\nrng, ids, n = numpy.random.default_rng(0), itertools.count(), 0")
+    run(shell, "own, keys = random.Random(0), list(range(9))")
+    for cell, is_same in [
+        ("key = rng.integers(10**9)", True),
+        ("key = next(ids)", True),
+        ("n += 1\nkey = n", True),
+        ("key = own.randrange(10**9)", True),
+        ("key = own.random()", False),
+        ("key = rows.pop()['x']", True),
+        ("key = keys.pop()", False),
+        ("random.seed(1)\nkey = random.random()", True),
+        ("key = random.random()", False),
+    ]:
+        names["seen"].clear()
+
+        error, shown = attempt(shell, f"{COUNTED} 3\n{cell}\npredict(key)")
+
+        assert (error, len(set(names["seen"])) == 1, "same value" in shown) == (None, is_same, is_same), cell
+
+
+def test_no_advice_names_an_option_of_workflow_cells(shell, names):
+    run(shell, "def price(order): order['total'] = 1\norder = {}")
+
+    _, shown = attempt(shell, f"{COUNTED} 1\nprice(order)")
+
+    assert "works on a copy of 'order'\n" in shown
+    assert "--assign" not in shown
+
+
+def test_options_are_read_as_people_write_them(shell, names):
+    faults = '--faults "at 0s kill back" --faults "at 1 min kill front"'
+
+    error, _ = attempt(
+        shell, f"{LOAD} --callers 1,2, 4 --seconds 200ms {faults} --expect P95 < 60 s\npredict(1) | retries(3)"
+    )
+
+    assert error is None
+    assert list(names["load"].frame()["callers"]) == [1, 2, 4]
+    assert [fault.text for fault in names["load"].faults] == ["back killed"]
+    assert "front killed at 60 s" in names["load"].finding
+    assert "meets P95 < 60 s" in names["load"].finding
+
+
+def test_a_result_is_exported_and_opened(shell, names, tmp_path):
+    attempt(shell, f"{COUNTED} 3\npredict(1)")
+
+    run(shell, f"%mpreg export '{tmp_path}/load.json' load\n%mpreg export '{tmp_path}/load.html' load")
+    run(shell, f"%mpreg open '{tmp_path}/load.json' -o baseline")
+
+    assert repr(names["baseline"]) == repr(names["load"])
+    assert (tmp_path / "load.html").read_text() == names["load"].to_html()
+    assert ".html or .json" in str(attempt(shell, f"%mpreg export '{tmp_path}/load.svg' load")[0])
 
 
 def test_a_call_that_is_not_repeated_is_named(shell, names):
@@ -117,6 +212,11 @@ def test_a_bad_cell_is_refused_before_any_load(shell, names):
         ("--callers 0", "predict(1)", InvalidLoadError, "callers must be"),
         ("--callers 1.5", "predict(1)", MagicError, "not a whole number"),
         ("--callers 1 --rate 1", "predict(1)", InvalidLoadError, "not both"),
+        ("--users 5", "predict(1)", MagicError, "Did you mean --callers?"),
+        ("--duration=5s", "predict(1)", MagicError, "Did you mean --seconds?"),
+        ("--rate auto 5", "predict(1)", MagicError, "either auto or numbers"),
+        ('--rate auto --faults "kill back"', "predict(1)", InvalidLoadError, "same cluster for each probe"),
+        ("--each row=[{'x':1},{}]", "predict(row['x'])", MagicError, "fail for value 2 of --each: KeyError"),
         ("--expect p95", "predict(1)", InvalidLoadError, "not a limit"),
         ("--each row", "predict(row)", MagicError, "such as row=rows"),
         ("--each row=[]", "predict(row)", MagicError, "has none"),

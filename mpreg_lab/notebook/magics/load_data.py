@@ -1,0 +1,231 @@
+"""The option `--each` of `%%mpreg_load`: its words, its values, and the arguments of the cell that take them."""
+
+from __future__ import annotations
+
+import argparse
+import ast
+import re
+import shlex
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Sized
+from contextlib import suppress
+from itertools import islice
+from typing import Any, NamedTuple
+
+from mpreg_lab import runtime
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.errors import MagicError
+from mpreg_lab.notebook.command_line import identifier
+from mpreg_lab.notebook.workflow.building import BuiltWorkflow
+from mpreg_lab.support import parsing
+from mpreg_lab.workflow.model import Ref, Step
+from mpreg_lab.workflow.steps.containers import find
+
+MAGIC = "%%mpreg_load"
+MOST_VALUES = 1_000_000
+MOST_ENDLESS = 100_000
+_LEAST_ENDLESS = 200
+_ENDLESS_S = 2.0
+"""An iterator may never end. So it is read up to the first number, or beyond the second for this time."""
+
+_STRING = re.compile(r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""")
+_EACH = re.compile(rf"""{_STRING.pattern}|(?<!\S)--each(?:=|\s+)\w+=(?=[^\s"'])""")
+_LAZY = (ast.Lambda, ast.GeneratorExp, ast.ListComp, ast.SetComp, ast.DictComp, ast.NamedExpr, ast.Starred)
+
+
+class Each(NamedTuple):
+    """The option `--each row=rows`."""
+
+    variable: str
+    code: str
+
+
+def read_each(text: str) -> Each:
+    """Read `row=rows`. Raises argparse.ArgumentTypeError."""
+    variable, _, code = text.partition("=")
+    if not code.strip():
+        raise argparse.ArgumentTypeError(f"{text!r} is not a name and its values, such as row=rows")
+    return Each(identifier(variable.strip()), code.strip())
+
+
+def with_quoted_code(line: str) -> str:
+    """Quote the expression of each `--each`, so that it keeps its own quotes and the spaces in its brackets.
+
+    One that begins with a quote is a word of a shell, as in `row="[1, 2]"`.
+    """
+    position = 0
+    while (found := _EACH.search(line, position)) is not None:
+        position = found.end()
+        if found[0].startswith("--each") and (end := _end_of_code(line, position)) is not None:
+            quoted = shlex.quote(line[position:end])
+            line, position = line[:position] + quoted + line[end:], position + len(quoted)
+    return line
+
+
+def _end_of_code(line: str, position: int) -> int | None:
+    """Return None unless an expression of Python begins here."""
+    start, depth = position, 0
+    while position < len(line) and (depth or not line[position].isspace()):
+        if (string := _STRING.match(line, position)) is not None:
+            position = string.end()
+            continue
+        depth += (line[position] in "([{") - (line[position] in ")]}")
+        position += 1
+    try:
+        parsing.parse_expression(line[start:position])
+    except (SyntaxError, ValueError):
+        return None
+    return position
+
+
+def values_of(each: Each, names: dict[str, Any]) -> tuple[list[object], str]:
+    """Return the values of an option, and a message if some are left out."""
+    try:
+        given = _evaluated(each.code, names)
+        values = _listed(given)
+    except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
+        raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
+    if not values:
+        raise MagicError(f"{MAGIC}: --each needs at least one value, but {each.code} has none")
+    if values[-1] is not _MORE:
+        return values, ""
+    return values[:-1], f"The requests take the first {len(values) - 1:,} values of {each.code} in turn."
+
+
+_MORE = object()
+
+
+def _evaluated(code: str, names: dict[str, Any]) -> object:
+    # This evaluates the user's own expression in their own notebook.
+    try:
+        return eval(code, names)  # noqa: S307
+    except (LookupError, TypeError):
+        # A shell's quotes around those of Python, as in `table["'text'"]`, are accepted too.
+        with suppress(Exception):
+            (word,) = shlex.split(code)
+            if word != code and _STRING.search(word):
+                return eval(word, names)  # noqa: S307
+        raise
+
+
+def _listed(given: Any) -> list[object]:
+    """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
+    library, kind = next(
+        (
+            (each.__module__.partition(".")[0], each.__name__)
+            for each in type(given).__mro__
+            if each.__name__ in _TABLES
+        ),
+        ("", ""),
+    )
+    if library == "pandas":
+        given = given.head(MOST_VALUES + 1).to_dict("records")
+    elif library == "polars":
+        rows = given.head(MOST_VALUES + 1)
+        given = (rows.collect() if kind == "LazyFrame" else rows).to_dicts()
+    elif library == "pyarrow":
+        given = given.slice(0, MOST_VALUES + 1).to_pylist()
+    if isinstance(given, Sized):
+        values = list(islice(given, MOST_VALUES + 1))  # type: ignore[call-overload]
+        return values if len(values) <= MOST_VALUES else [*values[:-1], _MORE]
+    values, until_s = [], runtime.monotonic() + _ENDLESS_S
+    for value in given:
+        if len(values) == MOST_ENDLESS or (len(values) >= _LEAST_ENDLESS and runtime.monotonic() > until_s):
+            return [*values, _MORE]
+        values.append(value)
+    return values
+
+
+_TABLES = ("DataFrame", "LazyFrame", "Table", "RecordBatch")
+
+
+def side_by_side(values: Mapping[str, Sequence[object]]) -> Iterator[dict[str, object]]:
+    """Yield the variables of each request. A shorter list starts again."""
+    for number in range(max(map(len, values.values()))):
+        yield {name: each[number % len(each)] for name, each in values.items()}
+
+
+class Argument(NamedTuple):
+    """An argument of a step that the notebook computes from the variables of `--each`.
+
+    Attributes:
+        slot: Its position, or its keyword.
+        first: Its value in the workflow.
+    """
+
+    step: str
+    slot: int | str
+    node: ast.expr
+    first: object
+
+
+def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Argument] | None:
+    """Return the arguments that use some variables. None: the cell also uses them in another way.
+
+    Replacing these arguments takes microseconds, and building the cell again milliseconds.
+    """
+    read = built.read
+    try:
+        statements = parsing.parse_module(read.cell.text).body
+    except SyntaxError:
+        return None
+    runs = {name for name in read.mentioned.read if isinstance(read.cell.variables.get(name), Run)}
+    of_steps = read.mentioned.assigned | read.earlier.keys() | runs
+    found = []
+    for statement in statements:
+        uses = sum(name in variables for name in _names(statement))
+        if not uses:
+            continue
+        call, step = call_of(statement), _step_of(statement, built)
+        if call is None or step is None or step.function != ast.unparse(call.func):
+            return None
+        if len(step.args) != len(call.args) or list(step.kwargs) != [each.arg for each in call.keywords]:
+            return None
+        nodes = [*call.args, *(each.value for each in call.keywords)]
+        slots: list[tuple[int | str, object]] = [*enumerate(step.args), *step.kwargs.items()]
+        for node, (slot, value) in zip(nodes, slots, strict=True):
+            if count := sum(name in variables for name in _names(node)):
+                is_lazy = any(isinstance(part, _LAZY) for part in ast.walk(node))
+                if is_lazy or of_steps.intersection(_names(node)) or list(find(((value,),), Ref)):
+                    return None
+                found.append(Argument(step.name, slot, node, value))
+                uses -= count
+        if uses or any(isinstance(node, ast.Starred) for node in call.args):
+            return None
+    return found or None
+
+
+def rows_of(
+    arguments: Sequence[Argument], later: Iterable[Mapping[str, object]], names: Mapping[str, Any]
+) -> list[tuple[object, ...]]:
+    """Return the values of the arguments for each request: those of the workflow, then for each set of variables."""
+    whole = ast.Expression(ast.Tuple([each.node for each in arguments], ast.Load()))
+    code = compile(ast.fix_missing_locations(whole), "<--each>", "eval")
+    scope = dict(names)
+    rows = [tuple([each.first for each in arguments])]
+    for variables in later:
+        scope.update(variables)
+        try:
+            rows.append(eval(code, scope))  # noqa: S307  # The user's own expressions, in their own notebook.
+        except Exception as error:  # noqa: BLE001  # They may raise anything.
+            cause = f"{type(error).__name__}: {error}"
+            raise MagicError(f"{MAGIC}: the arguments fail for value {len(rows) + 1:,} of --each: {cause}") from None
+    return rows
+
+
+def _names(node: ast.AST) -> list[str]:
+    return [part.id for part in ast.walk(node) if isinstance(part, ast.Name)]
+
+
+def call_of(statement: ast.stmt) -> ast.Call | None:
+    """Return the call of a statement such as `y = f(x) @ "gpu" | retries(1)`."""
+    node = statement.value if isinstance(statement, ast.Assign | ast.Expr) else None
+    while isinstance(node, ast.BinOp) and isinstance(node.op, ast.BitOr | ast.MatMult):
+        node = node.left
+    return node if isinstance(node, ast.Call) else None
+
+
+def _step_of(statement: ast.stmt, built: BuiltWorkflow) -> Step | None:
+    """Return the step of a statement, if it has exactly one."""
+    lines = range(statement.lineno, (statement.end_lineno or statement.lineno) + 1)
+    steps = [step for step in built.workflow.steps if built.read.cell.lines.get(step.name) in lines]
+    return steps[0] if len(steps) == 1 else None
