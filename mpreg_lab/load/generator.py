@@ -425,7 +425,7 @@ class LoadTest:
         from_s = request.began_s if tally is None or tally.level.rate is None else min(due_s, request.began_s)
         if tally is not None:
             self._series.sent(request.began_s - self._origin_s)
-        failure = await self._make(request, from_s + self._plan.timeout_s - request.began_s)
+        failure = await self._make(request, from_s + self._plan.timeout_s)
         ended_s = runtime.monotonic() if request.ended_s is None else request.ended_s
         if tally is not None:
             self._count(tally, number, request, failure, ended_s, ended_s - from_s, max(0.0, request.began_s - due_s))
@@ -439,20 +439,28 @@ class LoadTest:
         await asyncio.sleep(0)  # A request can fail without a wait, and the other tasks need their turns.
         return max(ended_s, request.began_s + _AFTER_FAILURE_S)
 
-    async def _make(self, request: Request, timeout_s: float | None) -> Failure | None:
-        """Return the failure of a request. Without a timeout, that of the plan begins when the request is sent."""
+    async def _make(self, request: Request, expiry_s: float | None) -> Failure | None:
+        """Return the failure of a request. Without an expiry, the timeout begins when the request is sent."""
         limit_s = self._plan.timeout_s
         try:
-            async with asyncio.timeout(_FIRST_SENDING_S if timeout_s is None else timeout_s) as timeout:
-                restart = partial(_restart, timeout, limit_s) if timeout_s is None else None
-                await request.make(restart)
+            async with asyncio.timeout(
+                _FIRST_SENDING_S if expiry_s is None else expiry_s - runtime.monotonic()
+            ) as timeout:
+                await request.make(expiry_s, partial(_restart, timeout, limit_s) if expiry_s is None else None)
+            failure = request.failure()
+            if (
+                failure is not None
+                and failure.type_name == "RunCancelledError"
+                and runtime.monotonic() >= (expiry_s or math.inf)
+            ):
+                raise TimeoutError  # The entry node has noticed it first.
         except TimeoutError:
             return Failure(TIMEOUT, f"no answer within {duration(limit_s)}")
         finally:
             if (run := request.unfinished) is not None:
                 self._cancelled.add(run)
                 run.at_end(partial(self._cancelled.discard, run))
-        return request.failure()
+        return failure
 
     def _count(
         self,

@@ -19,6 +19,7 @@ from mpreg_lab.client.captured import Captured
 from mpreg_lab.client.runs.rerun import started_run
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sent_call import SentCall
+from mpreg_lab.engine.expiry import expiries_s
 from mpreg_lab.errors import InvalidLoadError, MpregError, RoutingError, WorkflowError
 from mpreg_lab.node.functions import is_async
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
@@ -189,8 +190,12 @@ class Request:
         self.began_s = runtime.monotonic()
         self.ended_s: float | None = None
 
-    async def make(self, on_sent: Callable[[], object] | None = None) -> None:
-        """Send the request, and wait for its outcome. Cancelling the awaiting task cancels it."""
+    async def make(self, expiry_s: float | None, on_sent: Callable[[], object] | None = None) -> None:
+        """Send the request, and wait for its outcome. Cancelling the awaiting task cancels it.
+
+        Args:
+            expiry_s: When the caller will do that at the latest. None: it is not known yet.
+        """
         task = self._task
         submitter, context, _ = self._sender
         try:
@@ -214,6 +219,9 @@ class Request:
             self.error, self.ended_s = error, runtime.monotonic()
             return
         self._run = run
+        if expiry_s is not None:
+            expiries_s[run.id] = expiry_s
+            run.at_end(partial(expiries_s.pop, run.id, None))
         await self._wait(run, run.at_end, on_sent)
 
     async def _wait(

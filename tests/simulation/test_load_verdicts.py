@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from mpreg_lab import Ref, RoutingError, RunStatus, Step, Workflow, load_test, parse_workflow, runtime
+from mpreg_lab.client.session import Session
 from mpreg_lab.notebook.display.load_display import state_of
 from mpreg_lab.testing.faults import Delay, Kill, Restart
 
@@ -117,6 +118,21 @@ def test_a_fault_that_was_never_due_is_reported():
 
     assert load.status is RunStatus.DONE
     assert "before these faults were due: b restarted at 5 s." in load.finding
+
+
+def test_a_request_that_has_timed_out_is_not_sent_to_a_node_even_if_its_cancellation_is_late(monkeypatch):
+    cancel, waits_s = Session.cancel, []
+    monkeypatch.setattr(Session, "cancel", lambda *args: runtime.loop.call_later(0.5, cancel, *args))
+
+    def work(sent_s):
+        waits_s.append(runtime.monotonic() - sent_s)
+        runtime.sleep(0.05)
+
+    load = load_of(work, args=lambda _: (runtime.monotonic(),), rate=100, seconds=1, timeout=0.22, warm_up=0)
+
+    assert set(load.errors) == {"timeout"}
+    # A step that its node already has starts after the one before it. Only the cancellation can stop that.
+    assert 0.2 < max(waits_s) <= 0.22 + 0.05
 
 
 # --- overload ---

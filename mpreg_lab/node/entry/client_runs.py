@@ -12,6 +12,7 @@ from typing import Any
 from weakref import WeakValueDictionary
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.expiry import has_expired
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.step_log import deliver_discarded
 from mpreg_lab.errors import (
@@ -199,6 +200,8 @@ class ClientRuns:
         try:
             # Before the lock is acquired, as this takes some time for a large workflow.
             plan = self._plan(submit)
+            if has_expired(RunId(submit.u)):
+                raise RunCancelledError("the run has timed out before it began")
             with self._lock:
                 self._admit(peer, submit, plan, send).start(self._faults)
                 if submit.open and peer in self._early:
@@ -658,6 +661,10 @@ class ClientRuns:
                 del self._waiting[demand]
                 continue
             run = next(iter(runs.values()))
+            if has_expired(run.id):
+                del runs[run.id]
+                demands.appendleft(demand)
+                continue
             is_alone = len(runs) == 1 and not demands
             if run.use_slots(demand, sys.maxsize if is_alone else _TURN):
                 del runs[run.id]
