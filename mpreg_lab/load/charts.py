@@ -266,5 +266,6 @@ def comparison_svg(tests: Mapping[str, Measurement], width: float = COURSE_PX + 
             y += 13
     for places in drawn.values():
         for number, ((x, y), figures) in enumerate(places.items()):
-            plane.label(f"{figures.level.amount:,g}" if number else str(figures.level), x, y)
+            is_named = not number and figures.level.rate is None  # The axis has the unit of a rate.
+            plane.label(str(figures.level) if is_named else f"{figures.level.amount:,g}", x, y)
     return chart.document(_HEIGHT_PX, "Latency against throughput", width)
