@@ -85,6 +85,8 @@ class BaseCluster(Verbs):
     _registry: FunctionRegistry | GuestFunctions
     _is_inherited = False
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
+    _is_connection = False
+    """Whether `%mpreg connect` has made it, so that `stop` only disconnects."""
     _size: _Size | None = None
     """Only the automatic cluster has it."""
 

@@ -41,6 +41,7 @@ class ConnectedCluster(BaseCluster):
     """
 
     _registry: GuestFunctions
+    _is_connection = True
 
     def __init__(
         self,

@@ -183,7 +183,7 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
     had_store = any(cluster.store is not None for cluster in older)
     check_variable(notebook, line, variable)
     cluster = LocalCluster(name=name, **options)
-    stop(each for each in older if isinstance(each, ConnectedCluster))
+    stop(each for each in older if each._is_connection)
     keep(notebook, variable, cluster)
     if older:
         text = f"The cluster {name!r} was stopped and replaced."

@@ -12,13 +12,14 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.connected import ConnectedCluster
+from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.cluster.spec import check_name
 from mpreg_lab.cluster.standalone import read_token
 from mpreg_lab.errors import ClusterSpecError, ConnectError, MagicError
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
-from mpreg_lab.transport.auth import LOOPBACK, token_for
+from mpreg_lab.transport.auth import LOOPBACK, WRONG_TOKEN, token_for
 from mpreg_lab.transport.tls import CA_ARGUMENT, Tls
 from mpreg_lab.transport.tokens import trimmed
 from mpreg_lab.types import Secret
@@ -27,6 +28,7 @@ TOKEN_SOURCES = "--ask-token, --token-file FILE, or the environment variable MPR
 NOT_IN_CELL = f"Never write a token in a cell, which is saved with the notebook. Use {TOKEN_SOURCES}"
 GATEWAY_NODE = "notebook"
 _ANSWER_S = 5.0
+_OF_DASK = ("tcp://", "tls://")
 
 
 class _Gateway(LocalCluster):
@@ -38,67 +40,93 @@ class _Gateway(LocalCluster):
 
 def connect(
     url: str, *, name: str, token_file: str | None, ask_token: bool, ca: str | None, cluster_id: str | None
-) -> ConnectedCluster:
-    """Connect to a node of mpreg_lab, or to an MPREG server.
+) -> ConnectedCluster | DaskCluster:
+    """Connect to a node of mpreg_lab, to an MPREG server, or to a scheduler of Dask.
 
     Raises:
-        ConnectError: If neither answers at the address, or the token is wrong.
+        ConnectError: If none answers at the address, or the token is wrong.
     """
     check_name(name, "the name of a cluster")
-    is_safe = _may_get_token(url)
-    token, origin = _token(url, token_file, asks=ask_token, uses_environment=is_safe)
+    if "@" in url or "?" in url or "#" in url:
+        raise MagicError(f"%mpreg connect: an address has only a host and a port. {NOT_IN_CELL}")
+    if url.startswith(_OF_DASK):
+        given = {"--token-file": token_file, "--ask-token": ask_token, "--ca": ca, "--cluster-id": cluster_id}
+        return _to_dask(url, name, [flag for flag, value in given.items() if value])
+    tokens = _tokens(url, token_file, asks=ask_token, uses_environment=_may_get_token(url))
     tls = Tls(ca=ca) if ca else None
-    try:
-        if _is_our_node(url, token, tls):
+    for token, origin in tokens:
+        try:
+            if not _is_our_node(url, token, tls):
+                break
             return ConnectedCluster(url, name=name, token=token, tls=tls)
-    except ConnectError as error:
-        raise ConnectError(_with_remedy(str(error), origin)) from None
+        except ConnectError as error:
+            if origin == tokens[-1][1] or not str(error).endswith(WRONG_TOKEN):
+                raise ConnectError(_with_remedy(str(error), origin)) from None
     return _through_gateway(url, name, cluster_id)
+
+
+def _to_dask(url: str, name: str, flags: list[str]) -> DaskCluster:
+    if flags:
+        raise MagicError(
+            f"%mpreg connect: a Dask cluster takes no {flags[0]}. For certificates, use the configuration of Dask, or "
+            "DaskCluster(address, security=...)"
+        )
+    earlier = DaskCluster._clusters.pop(name, None)  # Otherwise, it would be stopped even if the address is wrong.
+    try:
+        cluster = DaskCluster(url, name=name)
+    except BaseException:
+        if earlier is not None:
+            DaskCluster._clusters[name] = earlier
+        raise
+    cluster._is_connection = True
+    return cluster
 
 
 def _may_get_token(url: str) -> bool:
     """Return whether a token can be sent to an address. Raises MagicError, without the address, if that is invalid."""
-    if "@" in url or "?" in url or "#" in url:
-        raise MagicError(f"%mpreg connect: an address has only a host and a port. {NOT_IN_CELL}")
     try:
         parts = urlsplit(url)
-        is_valid = parts.scheme in ("ws", "wss") and bool(parts.hostname) and parts.port is not None
+        has_port = parts.port is not None or parts.scheme == "wss"
+        is_valid = parts.scheme in ("ws", "wss") and bool(parts.hostname) and has_port
     except ValueError:
         is_valid = False
     if not is_valid:
         raise MagicError(
-            "%mpreg connect: expected an address of the form ws://HOST:PORT or wss://HOST:PORT. "
-            "Another notebook has it in cluster.url, and mpreg-lab node prints it"
+            "%mpreg connect: expected an address of the form ws://HOST:PORT or wss://HOST:PORT, or for Dask "
+            "tcp://HOST:PORT. Another notebook has it in cluster.url, and mpreg-lab node prints it"
         )
     return parts.scheme == "wss" or parts.hostname in LOOPBACK
 
 
-def _token(url: str, file: str | None, *, asks: bool, uses_environment: bool) -> tuple[Secret | None, str]:
-    """Return the token for an address, and where it is from."""
+def _tokens(url: str, file: str | None, *, asks: bool, uses_environment: bool) -> list[tuple[Secret | None, str]]:
+    """Return the tokens to try at an address, each with where it is from."""
     if asks and file:
         raise MagicError("%mpreg connect: --ask-token and --token-file contradict each other. Use one of them")
     if file:
         try:
-            return read_token(Path(file)), "--token-file"
+            return [(read_token(Path(file)), "--token-file")]
         except ClusterSpecError as error:
             if isinstance(error.__cause__, OSError):  # The name can be a token.
                 raise MagicError(f"%mpreg connect: cannot read the --token-file: {error.__cause__.strerror}") from None
             raise
     if asks:
         try:
-            return trimmed(getpass.getpass("Token of the cluster: ")) or None, "your input"
+            return [(trimmed(getpass.getpass("Token of the cluster: ")) or None, "your input")]
         except (NotImplementedError, EOFError):  # IPython's StdinNotImplementedError is the first.
             raise MagicError("%mpreg connect: this front end cannot ask. Use --token-file or MPREG_TOKEN") from None
+    # Only the node knows which is right: a killed one leaves its file, and the variable can be for another cluster.
+    found: list[tuple[Secret | None, str]] = []
     if (token := token_for(url)) is not None:
-        return token, "a cluster that has run at this address"
-    token = trimmed(os.environ.get("MPREG_TOKEN", "")) if uses_environment else None
-    return (token, "MPREG_TOKEN") if token else (None, "")
+        found.append((token, "a cluster that has run at this address"))
+    if uses_environment and (token := trimmed(os.environ.get("MPREG_TOKEN", ""))):
+        found.append((token, "MPREG_TOKEN"))
+    return found or [(None, "")]
 
 
 def _with_remedy(message: str, origin: str) -> str:
-    if message.endswith("wrong or missing token"):
+    if message.endswith(WRONG_TOKEN):
         problem = f"it rejects the token from {origin}" if origin else "it requires a token"
-        message = message.removesuffix("wrong or missing token") + problem
+        message = message.removesuffix(WRONG_TOKEN) + problem
         return f"{message}. Give the token of the cluster with {TOKEN_SOURCES}"
     if message.endswith(CA_ARGUMENT):
         return message.removesuffix(CA_ARGUMENT) + "--ca ca.pem"

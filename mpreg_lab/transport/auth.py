@@ -29,6 +29,10 @@ from mpreg_lab.types import ClusterId, Secret
 from .base import OPEN_TIMEOUT_S
 
 LOOPBACK = frozenset(("127.0.0.1", "localhost", "::1"))
+TLS_PORT = 443
+"""The port of a wss:// address that names none."""
+WRONG_TOKEN = "wrong or missing token"
+WRONG_HOST = "invalid Host header"
 MAX_WAITING = 128
 _CHECK_S = 0.05
 _MAX_CHECKS = 20
@@ -77,7 +81,7 @@ class HandshakePolicy:
         """
         host = _only(header("Host"))
         if host is None or not self._is_ours(host):
-            return Rejection(HTTPStatus.FORBIDDEN, "invalid Host header")
+            return Rejection(HTTPStatus.FORBIDDEN, WRONG_HOST)
         origins = header("Origin")
         if origins and _only(origins) not in (f"http://{host}", f"https://{host}"):
             return Rejection(HTTPStatus.FORBIDDEN, "invalid Origin header")
@@ -86,7 +90,7 @@ class HandshakePolicy:
             return None
         # Compare bytes in constant time, so that the duration reveals nothing about the token.
         if not hmac.compare_digest((_only(shown) or "").encode(errors="replace"), self._shown.encode()):
-            return Rejection(HTTPStatus.UNAUTHORIZED, "wrong or missing token")
+            return Rejection(HTTPStatus.UNAUTHORIZED, WRONG_TOKEN)
         return None
 
     def trusts(self, header: Callable[[str], list[str]]) -> bool:
@@ -337,7 +341,7 @@ def _plain(url: str) -> str:
     """Normalize an address to scheme, host and port for comparison."""
     try:
         parts = urlsplit(url)
-        host, port = parts.hostname or "", parts.port
+        host, port = parts.hostname or "", parts.port or (TLS_PORT if parts.scheme == "wss" else None)
     except ValueError:
         return url
     return f"{parts.scheme}://{'127.0.0.1' if host == 'localhost' else host}:{port}"

@@ -21,7 +21,16 @@ from mpreg_lab.protocol import version
 from mpreg_lab.protocol.messages import Message
 from mpreg_lab.types import Frame
 
-from .auth import LOOPBACK, MAX_HANDSHAKE_BYTES, HandshakeLimitingSocket, HandshakePolicy, public_name
+from .auth import (
+    LOOPBACK,
+    MAX_HANDSHAKE_BYTES,
+    TLS_PORT,
+    WRONG_HOST,
+    WRONG_TOKEN,
+    HandshakeLimitingSocket,
+    HandshakePolicy,
+    public_name,
+)
 from .base import OPEN_TIMEOUT_S, Connection, OnEnd, OnFrame, Receiver
 from .tls import TlsLike, client_context, explain_tls_error, server_context
 from .tokens import can_be_sent, trimmed, without_tokens
@@ -38,6 +47,7 @@ _CLOSE_TIMEOUT_S = 2.0
 """The time limit for the closing handshake, and also for sending the pending data."""
 _JOIN_BYTES = 1 << 18
 """Frames are joined up to this size and written in one system call. For larger ones, the copy is too slow."""
+_LONGEST_REFUSAL = 200
 
 _logger = logging.getLogger("mpreg_lab.transport.websocket")
 # Failed handshakes, for example by port scanners, are not relevant in a notebook. Add a handler to see them.
@@ -294,7 +304,7 @@ async def connect(
     tls: TlsLike | None = None,
     timeout_s: float = OPEN_TIMEOUT_S,
 ) -> Connection:
-    """Connect to a listener at `ws://host:port`, or `wss://host:port` with encryption.
+    """Connect to a listener at `ws://host:port`, or `wss://host:port` with encryption. `wss://host` has port 443.
 
     Args:
         tls: The trusted certificates for encrypted connections. None: the authorities of the system.
@@ -351,7 +361,7 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
             exc = ConnectionResetError()
         closed = "the connection was closed" + (". If the node does not use TLS, use ws://" if encrypted else "")
         reason = "nothing listens there" if isinstance(exc, ConnectionRefusedError) else str(exc) or closed
-        raise ConnectError(f"cannot connect to {url}: {reason}") from exc
+        raise ConnectError(f"cannot connect to {url}: {reason[:_LONGEST_REFUSAL]}") from exc
     assert websocket.response is not None
     protocol = version.announced(websocket.response.headers.get_all(version.HEADER))
     # Without a number, it can be a server of another project. The caller finds that out.
@@ -434,6 +444,8 @@ def _address(url: str, error: type[ConnectError] | type[ClusterSpecError]) -> tu
         host, port = parts.hostname, parts.port
     except ValueError as exc:
         raise error(f"invalid address {url!r}: {exc}") from exc
+    if port is None and parts.scheme == "wss":
+        port = TLS_PORT
     if not host or port is None:
         raise error(f"invalid address {url!r}: expected ws://host:port")
     return host, port, parts.scheme == "wss"
@@ -446,6 +458,16 @@ def url_of(host: str, port: int, *, encrypted: bool = False) -> str:
 
 def _refusal(response: Response) -> str:
     if response.status_code == HTTPStatus.UNAUTHORIZED:
-        return "wrong or missing token"
-    said = bytes(response.body or b"").decode(errors="replace").strip()
-    return f"rejected with status {response.status_code}{said and ': '}{said}"
+        return WRONG_TOKEN
+    status = response.status_code
+    said = " ".join(bytes(response.body or b"").decode(errors="replace").split())
+    is_page = said.startswith("<") or any("html" in kind for kind in response.headers.get_all("Content-Type"))
+    if is_page and status >= HTTPStatus.INTERNAL_SERVER_ERROR:
+        return f"a web server answers with status {status}. If it is a proxy, check that the node behind it is running"
+    if is_page:
+        return f"a web page answers there (status {status}), and no node. Check the port"
+    if said == WRONG_HOST:
+        said += ". If a proxy is in between, let it send the node's own address as Host"
+    elif len(said) > _LONGEST_REFUSAL:
+        said = said[:_LONGEST_REFUSAL] + "..."
+    return f"rejected with status {status}{said and ': '}{said}"

@@ -141,6 +141,7 @@ def _described(words: tuple[str, ...]) -> dict[str, list[str]]:
     examples={
         "%mpreg connect ws://127.0.0.1:9001": "your own cluster on this machine, or an MPREG server",
         "%mpreg connect wss://lab:9001 --ask-token": "a cluster on another machine",
+        "%mpreg connect tcp://lab:8786": "the scheduler of a Dask cluster",
     },
 )
 def _connect(
@@ -153,11 +154,11 @@ def _connect(
     token_file: str | None = None,
     ca: str | None = None,
     cluster_id: str | None = None,
-) -> ConnectedCluster:
+) -> Launched:
     """Use a cluster that runs elsewhere. %mpreg stop only disconnects from it.
 
     Args:
-        url: The address of any node, or of an MPREG server
+        url: The address of any node, of an MPREG server, or of a Dask scheduler
         name: The name of the cluster in this notebook
         ask_token: Ask for the token in a field that is not saved
         token_file: A file with the token. Default: the token of your own cluster, or MPREG_TOKEN
@@ -165,13 +166,15 @@ def _connect(
         cluster_id: For MPREG servers of 2025: the id of their cluster
     """
     check_variable(notebook, "%mpreg connect URL", as_)
-    if any(each.name == name and not isinstance(each, ConnectedCluster) for each in running_clusters()):
+    earlier = [each for each in running_clusters() if each.name == name]
+    if not all(each._is_connection for each in earlier):
         raise MagicError(f"%mpreg connect: this notebook has started a cluster {name!r}. Choose another --name")
     cluster = connecting.connect(
         url, name=name, token_file=token_file, ask_token=ask_token, ca=ca, cluster_id=cluster_id
     )
+    stop(earlier)
     keep(notebook, as_, cluster)
-    if not cluster.has_token:
+    if isinstance(cluster, ConnectedCluster) and not cluster.has_token:
         notebook.say("Without a token, cells can only call the functions of the cluster, with values that JSON has.")
     if settings.current.cluster not in (None, name, as_):
         notebook.say(f"Cells still use {settings.current.cluster!r}. To change that: %mpreg config cluster {name}")
@@ -183,7 +186,7 @@ def _stop(notebook: Notebook, cluster: str | None = None, *, all: bool = False) 
     """Stop the cluster. One that runs elsewhere is only disconnected."""
     clusters = running_clusters() if all else (notebook.local_cluster(cluster),)
     stop(clusters)
-    stopped = [each.name for each in clusters if not isinstance(each, ConnectedCluster)]
+    stopped = [each.name for each in clusters if not each._is_connection]
     lines = [f"stopped {', '.join(stopped)}"] if stopped else []
     lines += [
         f"disconnected from {each.name!r} without stopping its nodes" for each in clusters if each.name not in stopped

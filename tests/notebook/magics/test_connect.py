@@ -15,6 +15,8 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import find_cluster, running_clusters
 from mpreg_lab.support.loop_thread import LoopThread
+from mpreg_lab.transport.auth import TokenFile
+from mpreg_lab.types import ClusterId, Secret
 from tests.node.mpreg.mpreg_node import MpregNode
 from tests.node.mpreg.mpreg_server import MpregCluster
 from tests.notebook.magics.test_magics import shell  # noqa: F401
@@ -236,6 +238,49 @@ def test_a_token_comes_from_outside_of_the_cell_and_is_never_shown(
     cells("cluster.token, vars(cluster), vars(cluster._aio._address), cluster.view(), cluster.status()")
     assert TOKEN not in cells.said + repr(cells.names["_"])
     assert len(running_clusters()) == 1
+
+
+def test_the_token_of_the_environment_and_that_of_a_file_are_both_tried(cells: Cells, owner: Owner, monkeypatch):
+    url = owner(f"start(token={TOKEN!r})")
+    monkeypatch.setenv("MPREG_TOKEN", "that-of-another-cluster")
+    cells(f"%mpreg connect {url}")
+    assert cells("cluster.has_token")
+
+    owner("cluster._token_file.remove()")
+    left = TokenFile(ClusterId("killed"), Secret("that-of-a-killed-node"))
+    left.write([url])
+    try:
+        assert "rejects the token from MPREG_TOKEN" in cells.error(f"%mpreg connect {url}")
+        monkeypatch.setenv("MPREG_TOKEN", TOKEN)
+        cells(f"%mpreg connect {url}")
+    finally:
+        left.remove()
+
+    assert cells("cluster.has_token, cluster.call('predict', 1)") == (True, 10)
+
+
+def test_a_dask_scheduler_takes_the_place_of_another_connection(cells: Cells, owner: Owner):
+    import distributed
+
+    options = {"host": "127.0.0.1", "protocol": "tcp://", "dashboard_address": None, "processes": False}
+    with distributed.LocalCluster(n_workers=1, **options) as dask:
+        cells(f"%mpreg connect {owner('start()')}")
+        first = cells("cluster")
+        assert "takes no --ask-token" in cells.error(f"%mpreg connect {dask.scheduler_address} --ask-token")
+        cells(f"%mpreg connect {dask.scheduler_address}")
+        second = cells("cluster")
+        cells(f"%mpreg connect {dask.scheduler_address}")
+        cells.error("%mpreg connect tcp://127.0.0.1:no-port")
+        cells("def double(x):\n    return 2 * x")
+
+        run = cells("%%mpreg_workflow\nall_ = [double(n) for n in range(3)]")
+
+        assert run["all_"] == [0, 2, 4]
+        assert [type(each).__name__ for each in running_clusters()] == ["DaskCluster"]
+        assert (first.running, second.running) == (False, False)
+        cells("%mpreg stop")
+        assert "disconnected" in cells.said
+        assert len(dask.scheduler.workers) == 1
 
 
 def test_without_a_token_only_the_functions_of_the_cluster_run(cells: Cells, owner: Owner):
