@@ -27,12 +27,14 @@ class Addresses:
 
     Attributes:
         url: The address of the last connection.
+        nodes: The nodes that execute steps, without their functions, as the connected one has last listed them.
         gone: The latest nodes that have left the cluster, without their functions.
         may_move: Whether to go on with another node. A `Client` does not: programs use its error to check a node.
     """
 
     def __init__(self, url: str, token: Secret | None, tls: TlsLike | None) -> None:
         self.url = url
+        self.nodes: tuple[Member, ...] = ()
         self.gone: dict[NodeName, Member] = {}
         self.may_move = False
         self._first_url, self._token, self._tls = url, token, tls
@@ -42,6 +44,7 @@ class Addresses:
 
     def note(self, described: Described) -> None:
         """Remember the nodes that the connected one has listed, beginning with itself."""
+        self.nodes = tuple([member for member in described.members if member.slots])
         if not self.may_move:
             return
         if urlsplit(described.members[0].url).port != urlsplit(self.url).port:

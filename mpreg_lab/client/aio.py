@@ -35,11 +35,13 @@ from mpreg_lab.protocol.messages import (
     Described,
     Fetch,
     Fetched,
+    ListVersions,
     LocalRun,
     Meet,
     Member,
     RemoteResult,
     Submit,
+    VersionsListed,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
@@ -48,7 +50,7 @@ from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
-from mpreg_lab.types import FunctionName, RunId, Secret, StepName
+from mpreg_lab.types import FunctionName, NodeName, RunId, Secret, StepName
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.items import payload_of
 from mpreg_lab.values.payload import CannotTravelError, Payload
@@ -64,6 +66,7 @@ from .arguments import argument_payloads, check_arguments, check_wholly, have_pl
 from .blocking import wait_async
 from .captured import note_sent, sent_before, thread_limits
 from .history import Runs
+from .library_check import LibraryCheck
 from .placement import Placements
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
@@ -111,6 +114,7 @@ class AsyncClient:
         self._processors: Processors | None = None
         """None: the nodes are no processes that this program has started."""
         self._sent_libraries: set[str] = set()
+        self._libraries = LibraryCheck(partial(getattr, self._address, "nodes"))
         self._placements = Placements()
 
     @classmethod
@@ -235,7 +239,7 @@ class AsyncClient:
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
         objects = sent_before(context, plan.workflow.steps)
-        if objects is None and self._functions is not None and not self._functions.is_current(plan.workflow.steps):
+        if objects is None and not self._is_current(plan.workflow.steps):
             return False
         earlier = len(started)
         try:
@@ -245,6 +249,12 @@ class AsyncClient:
             del started[earlier:]
             return False
         return True
+
+    def _is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
+        """Return whether some steps can be sent without `connect_for`, if the client is connected. For any thread."""
+        if self._functions is not None and not self._functions.is_current(steps, uses_earlier=uses_earlier):
+            return False
+        return self._libraries.is_current(steps)
 
     def call_now(
         self, step: Step, *, waits: bool, started: list[SingleCall] | None = None, context: CallerContext | None = None
@@ -262,7 +272,7 @@ class AsyncClient:
             return None
         check_arguments((step,))
         objects = sent_before(context, (step,))
-        if objects or (objects is None and self._functions is not None and not self._functions.is_current((step,))):
+        if objects or (objects is None and not self._is_current((step,))):
             return None
         self.check_room()
         context = context or CallerContext()
@@ -676,17 +686,25 @@ class AsyncClient:
             functions = self._functions
             objects = {} if functions is None else await functions.refresh(workflow, self, uses_earlier=uses_earlier)
             note_sent(context, workflow.steps, objects)
-        if timeout_s is None:
-            await self._connect_patiently(workflow)
-            return objects
         try:
-            async with asyncio.timeout(timeout_s + OVERDUE_S):
+            async with asyncio.timeout(None if timeout_s is None else timeout_s + OVERDUE_S):
                 await self._connect_patiently(workflow)
         except TimeoutError as exc:
             raise RunTimeoutError(
                 f"the run did not begin within its timeout of {timeout_s:g} s, because the cluster does not answer"
             ) from exc
+        if not self._libraries.is_current(workflow.steps, objects.get):
+            await self._libraries.compare(self._versions_on)
         return objects
+
+    async def _versions_on(
+        self, libraries: tuple[str, ...], nodes: tuple[NodeName, ...]
+    ) -> Mapping[NodeName, Mapping[str, str]]:
+        peer = self._session.peer
+        if peer is None or not peer.connection.trusted:  # Without the token, no object of a library is sent.
+            return {}
+        reply = await peer.request(ListVersions(peer.next_u(), libraries, nodes))
+        return reply.versions if isinstance(reply, VersionsListed) else {}
 
     async def _connect_patiently(self, workflow: Workflow) -> None:
         tries = min(step.retries for step in workflow.steps)

@@ -25,6 +25,7 @@ from mpreg_lab.protocol.messages import (
     Fetch,
     Forget,
     FunctionInfo,
+    ListVersions,
     Meet,
     Member,
     Message,
@@ -39,6 +40,7 @@ from mpreg_lab.support.loop_thread import node_loops
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
+from mpreg_lab.values.unpickling import PYTHON
 
 from .background import Background
 from .cache.cache import Cache
@@ -54,6 +56,7 @@ from .execution.unloaded_functions import UnloadedFunction
 from .functions import BUILTINS, Function, FunctionTable
 from .mpreg.mpreg_peers import MpregPeers
 from .peers.cluster_peers import ClusterPeers, IsBusy, PeerEvents
+from .peers.versions import list_versions
 from .router import Router
 from .state_lock import StateLock
 from .watchers import Watchers
@@ -131,7 +134,9 @@ class Node:
         self.background = Background()
         self.memory = memory or Memory()
         generation = runtime.time_ns() // 1000
-        itself = Member(name, "", tuple(sorted(resources)), self._functions.infos(), slots, 1, generation, process)
+        itself = Member(
+            name, "", tuple(sorted(resources)), self._functions.infos(), slots, 1, generation, process, PYTHON
+        )
         self.watchers = Watchers(self._condition, self._is_busy)
         self._addresses_sent: dict[Peer, Described] = {}
         self._connections = Connections(cluster_id, dial, self._on_message, self._on_close)
@@ -206,6 +211,7 @@ class Node:
             **self.runs.handlers,
             **self.watchers.handlers,
             Describe: self._on_describe,
+            ListVersions: self._on_list_versions,
             Meet: self._on_meet,
             Reach: self._on_reach,
             Register: self._on_register,
@@ -385,6 +391,9 @@ class Node:
         members = (self.member,) if message.only_itself else self.members
         # After the messages about runs: clients ask for this reply to learn that a run was not refused.
         self._lock.send(partial(peer.post, Described(message.u, self.cluster_id, self.name, members)))
+
+    def _on_list_versions(self, peer: Peer, message: ListVersions) -> None:
+        self.background.reply(peer, message.u, list_versions(message, self.peers))
 
     def _on_meet(self, peer: Peer, message: Meet) -> None:
         async def met() -> Done:

@@ -23,6 +23,7 @@ from mpreg_lab.transport.auth import LOOPBACK, WRONG_TOKEN, token_for
 from mpreg_lab.transport.tls import CA_ARGUMENT, Tls
 from mpreg_lab.transport.tokens import trimmed
 from mpreg_lab.types import Secret
+from mpreg_lab.values.unpickling import PYTHON
 
 TOKEN_SOURCES = "--ask-token, --token-file FILE, or the environment variable MPREG_TOKEN"
 NOT_IN_CELL = f"Never write a token in a cell, which is saved with the notebook. Use {TOKEN_SOURCES}"
@@ -63,6 +64,17 @@ def connect(
             if origin == tokens[-1][1] or not str(error).endswith(WRONG_TOKEN):
                 raise ConnectError(_with_remedy(str(error), origin)) from None
     return _through_gateway(url, name, cluster_id)
+
+
+def note_on_python(cluster: ConnectedCluster) -> str:
+    """Return what cells cannot do because nodes have another Python. Empty: all have this one."""
+    others = sorted({member.python for member in cluster._members} - {PYTHON, ""})
+    if not others:
+        return ""
+    return (
+        f"Nodes of this cluster have Python {' and '.join(others)}, and the notebook has {PYTHON}. Cells can call "
+        "their functions with plain data, but cannot send them functions or classes."
+    )
 
 
 def _to_dask(url: str, name: str, flags: list[str]) -> DaskCluster:

@@ -8,17 +8,14 @@ from __future__ import annotations
 import io
 import pickletools
 import re
-import sys
 from collections.abc import Iterator
 from typing import Any, NamedTuple, NoReturn
 
 from mpreg_lab.errors import StoreError
 from mpreg_lab.values.payload import Packed, Payload
+from mpreg_lab.values.unpickling import PYTHON as PYTHON
 
 from .bytecode import Origin, origin_of
-
-PYTHON = "{}.{}".format(*sys.version_info) + f" {sys.implementation.name}".removesuffix(" cpython")
-"""The name of this Python in stored data, such as "3.12". Pythons of the same name have the same bytecode."""
 
 _MAY_HAVE_CODE = re.compile(b"CodeType")
 _NESTING = ("_load_separate", "_load_error")

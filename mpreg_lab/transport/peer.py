@@ -33,6 +33,7 @@ from mpreg_lab.protocol.messages import (
     SharedBuffer,
     ShareMemory,
     ValuesListed,
+    VersionsListed,
     Welcome,
 )
 from mpreg_lab.protocol.mpreg import FromNode, InternalAnswer, InternalRpc, MpregConnection, is_mpreg
@@ -51,7 +52,19 @@ _REPEAT_S = 1.0
 _REPEAT_AT_MOST_S = 8.0
 """The delay doubles after each repetition. Only injected faults drop single frames, not real connections."""
 _REPLIES = frozenset(
-    (Fetched, Recalled, Claimed, ClaimedMany, Described, Done, ValuesListed, Welcome, Refused, InternalAnswer)
+    (
+        Fetched,
+        Recalled,
+        Claimed,
+        ClaimedMany,
+        Described,
+        Done,
+        ValuesListed,
+        VersionsListed,
+        Welcome,
+        Refused,
+        InternalAnswer,
+    )
 )
 _COPIED_BYTES = 512 << 10
 """Sending a smaller frame takes less time than passing it through shared memory. A websocket copies it four times."""

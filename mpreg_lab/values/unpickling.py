@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import io
 import pickle
+import sys
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -14,6 +15,8 @@ from .mappings import writable
 
 Packed = tuple[bytes | memoryview, tuple[bytes | memoryview, ...]]
 """A pickled value: its head and its buffers. A named tuple would take longer to create than most pickles."""
+PYTHON = "{}.{}".format(*sys.version_info) + f" {sys.implementation.name}".removesuffix(" cpython")
+"""The name of this Python, such as "3.12". Pythons of the same name have the same bytecode."""
 _MANY_OBJECTS_BYTES = 100_000
 """Loading a longer pickle can start many garbage collections, which find nothing and take most of the time."""
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import subprocess
 import tomllib
@@ -13,8 +12,9 @@ import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
 from scripts import binder, kernels
-from tests.support.environments import ROOT, UV, environment
+from tests.support.environments import ROOT, environment
 from tests.support.limited_service import LimitedService
+from tests.support.other_python import installed_pythons
 
 pytestmark = [pytest.mark.weekly, pytest.mark.timeout(900)]  # They install libraries.
 
@@ -29,16 +29,6 @@ TESTED = (
     "tests/cluster/sending/test_annotations.py",
     "tests/values/comparing/test_library_names.py",
 )
-
-
-def installed_pythons() -> dict[int, str]:
-    """Return the paths of the installed versions of Python 3 that the package supports, including those of pyenv."""
-    places = [*map(str, Path.home().glob(".pyenv/versions/*/bin")), os.environ["PATH"]]
-    command = [*UV, "python", "list", "--only-installed", "--output-format", "json", ">=3.11"]
-    inside = os.environ | {"PATH": os.pathsep.join(places)}
-    found = json.loads(subprocess.run(command, env=inside, capture_output=True, check=True).stdout)
-    # Those in PATH come last, because pyenv has commands there that fail.
-    return {each["version_parts"]["minor"]: each["path"] for each in found[::-1] if each["variant"] == "default"}
 
 
 # CI runs the other tests on 3.11, and `.ci/run conda` has the newest Python.

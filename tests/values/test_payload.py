@@ -570,3 +570,16 @@ def test_the_numbers_of_numpy_arrive_with_their_class_and_all_their_bits(kind):
 
     assert set(map(type, loaded)) == {kind}
     assert np.array(loaded).tobytes() == np.array(numbers).tobytes()
+
+
+def test_code_of_another_python_is_refused_before_it_is_created(monkeypatch):
+    from mpreg_lab.values.packing import code_pickling
+
+    with monkeypatch.context() as patch:
+        patch.setattr(code_pickling, "PYTHON", "3.4")
+        foreign = Payload({"scale": lambda x: 2 * x}).snapshot()
+        plain = Payload({"scale": divmod}).snapshot()
+
+    with pytest.raises(UnserialisableResultError, match=f"Python 3.4, which Python {code_pickling.PYTHON} cannot run"):
+        foreign.value()
+    assert plain.value() == {"scale": divmod}

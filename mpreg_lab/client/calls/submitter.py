@@ -566,14 +566,13 @@ class Submitter:
     ) -> Mapping[FunctionName, Callable[..., Any]]:
         """Connect, and send the functions of the steps if necessary. Return those that must be sent with the steps."""
         aio = self.aio
-        functions = aio._functions
         if self.loop.alive and aio._session.is_connected:
             aio.check_room()
             if (objects := sent_before(context, steps)) is not None:
                 return objects
             # `connect_for` notes the functions in a captured context.
             is_new = isinstance(context, Captured)
-            if functions is None or (not is_new and functions.is_current(steps, uses_earlier=uses_earlier)):
+            if not (is_new and aio._functions is not None) and aio._is_current(steps, uses_earlier=uses_earlier):
                 return {}
         return self.call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier, context=context), doing)
 

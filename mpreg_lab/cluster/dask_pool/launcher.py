@@ -3,18 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 import zlib
 from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import AsyncExitStack, nullcontext, suppress
-from types import FunctionType
 from typing import Any, cast
 from weakref import WeakKeyDictionary, WeakSet
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.library_check import kinds_in, libraries_to_compare
 from mpreg_lab.cluster.inprocess import InProcessLauncher
 from mpreg_lab.cluster.launcher import Handle, Launcher, ListenConfig, Location, all_done
 from mpreg_lab.cluster.log_inbox import LogInbox
@@ -32,10 +31,8 @@ from mpreg_lab.transport.base import Connection as NodeConnection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.comparing.fingerprint import only_references
-from mpreg_lab.values.comparing.parts import Parts, variables_of
-from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import is_library, is_of_library, module_of, unimportable, would_be_library
-from mpreg_lab.workflow.steps.wrappers import contents_of
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.inspection.libraries import is_library, module_of, unimportable
 
 from .connection import Connection, host, is_in_process
 from .directories import REMEDY
@@ -51,8 +48,6 @@ from .wire import Frame, stored
 from .written_files import Written
 
 _CHECK_S = 0.01
-_MOST_ARGUMENTS = 20
-"""A tuple or dict up to this length is searched, because wrappers keep the arguments of their function in them."""
 _BLOCKED_S = 1.0
 """How long the program waits for an order on a worker after the last answer of another one."""
 _JOINING_S = 4.0
@@ -554,7 +549,7 @@ class DaskLauncher(Launcher):
         if (placed := self.functions.get(name)) is None:
             return False
         if (known := self._inspected.get(name)) is None or known[0] is not placed:
-            self._compared -= _kinds_in(placed.function)  # The rest of its variables can have changed.
+            self._compared -= kinds_in(placed.function)  # The rest of its variables can have changed.
             known = self._inspected[name] = placed, await self.inspect(placed.function)
         return known[1]
 
@@ -564,7 +559,7 @@ class DaskLauncher(Launcher):
         Returns:
             Whether it must run in the worker. See `in_worker.py`.
         """
-        kinds = _kinds_in(function)
+        kinds = kinds_in(function)
         if all(kind in self._compared for kind in kinds):
             return False
         parts = Parts(only_references).add("", function)
@@ -574,7 +569,7 @@ class DaskLauncher(Launcher):
         if not found:
             self._compared |= kinds
         if not self.by_reference:
-            await self._compare(_libraries_of(parts))
+            await self._compare(libraries_to_compare(parts))
         return found
 
     def need_worker(self, classes: Iterable[type]) -> bool:
@@ -610,7 +605,7 @@ class DaskLauncher(Launcher):
             await self._compare({name.partition(".")[0] for name in map(module_of, kinds) if is_library(name)})
 
     async def _compare(self, found: set[str]) -> None:
-        if new := found - self._libraries - sys.stdlib_module_names - {host.PACKAGE}:
+        if new := found - self._libraries:
             self._libraries |= new
             ready = [worker for worker in self.all_workers.values() if self.handles.get(worker.spec.name) is worker]
             await self.on_each({worker: worker.compare_libraries(new) for worker in ready})
@@ -657,36 +652,3 @@ async def _after(earlier: asyncio.Future[None] | None, order: Awaitable[None]) -
         asyncio.ensure_future(order).cancel()  # Otherwise, Python warns that it was never awaited.
         raise
     await order
-
-
-def _kinds_in(function: Any) -> set[Any]:
-    """Return the code and the classes of a callable, of what it wraps, and of its variables. Data is not searched.
-
-    The code alone would not do: a wrapper or a decorator gives many functions the same one.
-    """
-    kinds: set[Any] = set()
-    seen: set[int] = set()
-    todo = [function]
-    for value in todo:
-        if id(value) in seen:
-            continue
-        seen.add(id(value))
-        if type(value) is FunctionType:
-            kinds.add(value.__code__)
-            if not is_of_library(value):
-                todo += [variable for _, variable in variables_of(value)]
-        elif contents := contents_of(value):
-            todo += contents
-        elif type(value) in (tuple, dict) and len(value) <= _MOST_ARGUMENTS:
-            todo += value.copy().values() if type(value) is dict else value
-        else:
-            kinds.add(value if isinstance(value, type) else type(value))
-    return kinds
-
-
-def _libraries_of(parts: Parts) -> set[str]:
-    """Return the installed packages that a function uses, or imports when it is called."""
-    imports = [mentions(each.__code__).imports for each in parts.references if type(each) is FunctionType]
-    names = {name.partition(".")[0] for found in imports for level, name, _ in found if not level}
-    # In a notebook, `open` is a wrapper of IPython. Workers use their own.
-    return (parts.libraries - {"IPython"}) | set(filter(would_be_library, names))

@@ -9,6 +9,7 @@ from typing import Any, NamedTuple, TypeVar
 import msgspec
 
 from mpreg_lab import runtime
+from mpreg_lab.client.library_check import other_version, versions_here
 from mpreg_lab.cluster.launcher import Handle, Location
 from mpreg_lab.cluster.sending.sent_functions import SentFunctions
 from mpreg_lab.cluster.spec import NodeSpec
@@ -19,7 +20,6 @@ from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
 from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.inspection.libraries import version_of
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload
 
@@ -229,12 +229,12 @@ class WorkerHandle(Handle):
         if not names:
             return
         there = await self.call("versions", names)
-        here = await asyncio.to_thread(lambda: [version_of(name) for name in names])
-        for name, theirs, ours in zip(names, there, here, strict=True):
+        here = await versions_here(names)
+        for name, theirs in zip(names, there, strict=True):
             if theirs is None:
                 self._warn(self, f"lacks the module {name}, so steps that import it fail there. Install it")
-            elif ours and theirs and theirs != ours:
-                self._warn(self, f"has {name} {theirs}, and the notebook has {ours}. Results may differ")
+            elif text := other_version(name, theirs, here[name]):
+                self._warn(self, text)
 
     async def relocate(self, location: Location) -> None:
         """Send what the program has changed since it created its cluster. Workers have their own values of the rest."""

@@ -11,6 +11,8 @@ import weakref
 from collections.abc import Iterable, Mapping, Sequence
 from types import ModuleType
 
+from msgspec.structs import replace
+
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.errors import FunctionError
@@ -19,11 +21,12 @@ from mpreg_lab.protocol.messages import FunctionInfo, Member
 from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
-from mpreg_lab.values.comparing.code_digest import code_digest, module_in
+from mpreg_lab.values.comparing.code_digest import code_digest, code_in, module_in
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import parts_of
 from mpreg_lab.values.inspection.libraries import module_of, own_modules
 from mpreg_lab.values.payload import Payload
+from mpreg_lab.values.unpickling import PYTHON
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import PlacedFunction
 
@@ -140,7 +143,7 @@ class GuestFunctions:
 
     def _may_mean_theirs(self, name: FunctionName, function: Function) -> bool:
         """Whether the name can stand for a function of the cluster, because the notebook has not written this one."""
-        return name not in self.placed and (module_of(function) != "__main__" or _calls_cluster(function))
+        return name not in self.placed and not _is_written_here(function)
 
     def _warn_of_modules(self, name: FunctionName, function: Function) -> None:
         """Say once that a module of the user is not sent with a function. The nodes can have another version of it."""
@@ -162,7 +165,9 @@ def offers_of(members: Iterable[Member]) -> Mapping[FunctionName, Sequence[Funct
     offers: dict[FunctionName, list[FunctionInfo]] = {}
     for member in members:
         for info in member.functions:
-            offers.setdefault(info.name, []).append(info)
+            # Another Python compiles the same source into other code, so only the module can be compared.
+            known = info if member.python in ("", PYTHON) else replace(info, digest=module_in(info.digest))
+            offers.setdefault(info.name, []).append(known)
     return offers
 
 
@@ -172,9 +177,18 @@ def difference(name: FunctionName, own: Function, theirs: Sequence[FunctionInfo]
     digests = {info.digest for info in theirs}
     if (digest and digests == {digest}) or _calls_cluster(own):
         return ""
-    differs = "differs" if digest and digests - {digest, ""} else "may differ"
+    differs = "differs" if digest and any(map(code_in, digests - {digest})) else "may differ"
     other = "the notebook's" if _is_variable(name) else "Python's"
     return f"Steps call the cluster's function {name!r}, which {differs} from {other}"
+
+
+def is_meant(name: FunctionName, own: Function, theirs: Sequence[FunctionInfo]) -> bool:
+    """Return whether a name means the function of the notebook, although nodes have these of the same name."""
+    return _is_written_here(own) or _is_unrelated(name, own, theirs)
+
+
+def _is_written_here(function: Function) -> bool:
+    return module_of(function) == "__main__" and not _calls_cluster(function)
 
 
 def _is_unrelated(name: FunctionName, own: Function, theirs: Sequence[FunctionInfo]) -> bool:

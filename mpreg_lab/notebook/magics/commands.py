@@ -176,6 +176,8 @@ def _connect(
     keep(notebook, as_, cluster)
     if isinstance(cluster, ConnectedCluster) and not cluster.has_token:
         notebook.say("Without a token, cells can only call the functions of the cluster, with values that JSON has.")
+    elif isinstance(cluster, ConnectedCluster) and (note := connecting.note_on_python(cluster)):
+        notebook.say(note)
     if settings.current.cluster not in (None, name, as_):
         notebook.say(f"Cells still use {settings.current.cluster!r}. To change that: %mpreg config cluster {name}")
     return cluster

@@ -54,6 +54,17 @@ def module_in(digest: str) -> str:
     return digest.partition(":")[0]
 
 
+def code_in(digest: str) -> str:
+    """Return a digest without its module. Empty: the code is unknown."""
+    return digest.partition(":")[2]
+
+
+def are_unrelated(first: str, second: str) -> bool:
+    """Return whether two digests are of different code in different modules, and not of versions of one function."""
+    are_known = bool(first and second)
+    return are_known and module_in(first) != module_in(second) and code_in(first) != code_in(second)
+
+
 def _parts(definition: Any) -> Iterator[Any]:
     """Yield what determines the behaviour of a function or class. That of a library has only its name."""
     kind = type(definition)

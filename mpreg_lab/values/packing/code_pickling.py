@@ -20,6 +20,7 @@ from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from msgspec import Struct
 
+from mpreg_lab.errors import FunctionError
 from mpreg_lab.support.private_names import warn_of_missing
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.values.comparing.parts import global_names
@@ -32,6 +33,7 @@ from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook,
 from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library, is_variable_of_module, unimportable
 from mpreg_lab.values.inspection.structs import struct_fields, struct_options
+from mpreg_lab.values.unpickling import PYTHON
 
 from . import arriving_classes
 from .cell_texts import without_assigned_texts
@@ -75,7 +77,8 @@ def code_pickler() -> Any:
         name = code.co_filename
         entry: tuple[Any, ...] = linecache.cache.get(name, ())
         in_no_file = len(entry) == 4 and entry[1] is None
-        return (_made_code, (make, args, name, without_assigned_texts(tuple(entry[2])))) if in_no_file else (make, args)
+        lines = without_assigned_texts(tuple(entry[2])) if in_no_file else None
+        return _made_code, (make, args, name, lines, PYTHON)
 
     def is_as_code(module: str) -> bool:
         return module == "__main__" or module in cloudpickle.list_registry_pickle_by_value()
@@ -322,7 +325,22 @@ def _set_class_state(kind: type, state: tuple[Any, ...]) -> None:
     note_received(kind)
 
 
-def _made_code(make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str]) -> CodeType:
+def _made_code(
+    make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str] | None, python: str = PYTHON
+) -> CodeType:
+    """Create a code object, unless another Python has compiled it. Python does not check bytecode, and would crash.
+
+    Args:
+        lines: The source, if it is in no file.
+        python: Earlier releases have not stored it. `store/foreign_code.py` checks their pickles.
+    """
+    if python != PYTHON:
+        raise FunctionError(
+            f"it contains a function or class of Python {python}, which Python {PYTHON} cannot run. Use the same "
+            "version of Python for the notebook and all nodes, or call the nodes' own functions with plain data"
+        )
+    if lines is None:
+        return make(*args)
     known: tuple[Any, ...] = linecache.cache.get(name, ())
     if len(known) != 4 or without_assigned_texts(tuple(known[2])) != lines:  # The notebook keeps its whole text.
         linecache.cache[name] = sum(map(len, lines)), None, lines, name

@@ -138,7 +138,7 @@ def test_a_run_is_kept_until_the_node_has_received_the_one_that_uses_its_results
 def test_a_run_that_is_submitted_while_its_client_leaves_the_node_begins_on_another_connection(cluster, monkeypatch):
     is_current: Callable[[set[str]], bool] = cluster._registry.is_current
 
-    def leave_first(names: set[str]) -> bool:
+    def leave_first(names: set[str], **_: bool) -> bool:
         cluster._loop.call(cluster._aio.leave())
         return is_current(names)
 
