@@ -208,6 +208,7 @@ async def _open(wanted: StandaloneNode, name: NodeName, cluster_id: ClusterId, t
         NodeSpec(name, wanted.resources, wanted.slots, memory_limit_bytes=wanted.memory_limit_bytes)
     )
     node = handle.node
+    node.peers.change(is_standalone=True)
     known = TokenFile(cluster_id, token)
     try:
         for resource, functions in wanted.functions.items():

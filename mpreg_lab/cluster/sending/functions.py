@@ -389,8 +389,10 @@ class FunctionRegistry:
             await self._shared.update(())  # A reload changes which functions must be sent.
         names = {step.function for step in workflow.steps}
         if missing := self._versions.missing(names):
-            known_names = {info.name for member in await client.members() for info in member.functions}
-            missing = {name: missing[name] for name in missing.keys() - (known_names - self._placed.keys())}
+            members = await client.members()
+            unplaced = {name: function for name, function in missing.items() if name not in self._placed}
+            theirs = self._joined.left_to_others(unplaced, members)
+            missing = {name: missing[name] for name in missing.keys() - (theirs - self._placed.keys())}
         objects = {name: missing.pop(name) for name in tuple(missing) if _is_object(missing[name])}
         if self._large is not None:
             objects = {name: self._large.sent(each, copies_small=False, stays=True) for name, each in objects.items()}

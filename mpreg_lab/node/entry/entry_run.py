@@ -77,6 +77,7 @@ from .run_batches import most_in_batch
 from .run_calls import RunCalls
 from .run_report import RunReport
 from .run_values import RunValues
+from .run_versions import RunVersions
 from .sender import Sender
 
 
@@ -117,6 +118,8 @@ class EntryRun:
         self._lock = lock
         self._timeout_s = submit.timeout_s
         self._sender = sender
+        self._router = placer
+        self._versions: RunVersions | None = None
         self._background = background
         self._send = send
         self._notices: tuple[str, ...] = ()
@@ -503,6 +506,13 @@ class EntryRun:
 
     def _execute(self, todo: list[Execute | Abort]) -> None:
         self._calls.execute(todo, self._driver.now_s)
+        if self._router.has_standalone and len(self._rows) > 1:
+            self._check_versions(todo)
+
+    def _check_versions(self, todo: list[Execute | Abort]) -> None:
+        self._versions = self._versions or RunVersions(self._router)
+        for function, text in self._versions.warnings(todo):
+            self.warn(text, f"versions of {function}")
 
     def _start_copy(self, returned: Returned, held: RemoteResult) -> None:
         self._background.spawn(self._copy(returned, held))
