@@ -18,7 +18,7 @@ from .reconnection import pauses
 
 _TRIES = 4
 _ANSWER_S = 5.0
-"""How long a new client waits for a node to accept its connection."""
+"""How long a client waits for a node to accept its connection."""
 _MOST_GONE = 20
 
 
@@ -35,6 +35,7 @@ class Addresses:
     def __init__(self, url: str, token: Secret | None, tls: TlsLike | None) -> None:
         self.url = url
         self.nodes: tuple[Member, ...] = ()
+        self._entry: NodeName | None = None
         self.gone: dict[NodeName, Member] = {}
         self.may_move = False
         self._first_url, self._token, self._tls = url, token, tls
@@ -45,6 +46,7 @@ class Addresses:
     def note(self, described: Described) -> None:
         """Remember the nodes that the connected one has listed, beginning with itself."""
         self.nodes = tuple([member for member in described.members if member.slots])
+        self._entry = described.node
         if not self.may_move:
             return
         if urlsplit(described.members[0].url).port != urlsplit(self.url).port:
@@ -64,7 +66,7 @@ class Addresses:
     async def reconnect(self) -> Connection:
         """If the node has ended, connect to another. That does not know our runs, so the session gives them up."""
         try:
-            return await self._enter(self.url, OPEN_TIMEOUT_S)
+            return await self._enter(self.url, _ANSWER_S)
         except ConnectError as error:
             has_ended = isinstance(error.__cause__, ConnectionRefusedError)
             if not has_ended or (other := await self._connect_to_other()) is None:
@@ -74,8 +76,9 @@ class Addresses:
     def ended(self) -> bool:
         return False
 
-    async def connect(self, url: str) -> Connection:
-        """Open a further connection to a node of the same cluster."""
+    async def connect(self, member: Member) -> Connection:
+        """Open a further connection to a node of the same cluster. A tunnel only leads to the entry node."""
+        url = self.url if member.name == self._entry else member.url
         token = token_for(url) if self._token is None else self._token
         return await websocket.connect(url, token=token or self._accepted_token, tls=self._tls)
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
 from types import MappingProxyType, SimpleNamespace
@@ -44,7 +44,7 @@ from mpreg_lab.protocol.messages import (
     VersionsListed,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
+from mpreg_lab.support.deprecation import user_line, warn_caller, warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.base import Connection
@@ -239,7 +239,7 @@ class AsyncClient:
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
         objects = sent_before(context, plan.workflow.steps)
-        if objects is None and not self._is_current(plan.workflow.steps):
+        if objects is None and not self._is_current(plan.workflow.steps, waits=waits or workflow.cell is not None):
             return False
         earlier = len(started)
         try:
@@ -250,11 +250,20 @@ class AsyncClient:
             return False
         return True
 
-    def _is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False) -> bool:
-        """Return whether some steps can be sent without `connect_for`, if the client is connected. For any thread."""
+    def _is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False, waits: bool = True) -> bool:
+        """Return whether some steps can be sent without `connect_for`, if the client is connected. For any thread.
+
+        Args:
+            waits: Whether the caller can wait for the versions of libraries. If not, it may modify the arguments as
+                soon as it yields, so they are compared beside the steps.
+        """
         if self._functions is not None and not self._functions.is_current(steps, uses_earlier=uses_earlier):
             return False
-        return self._libraries.is_current(steps)
+        if self._libraries.is_current(steps):
+            return True
+        if not waits:
+            call_soon(self._session.loop, self._libraries.start, self._versions_on, user_line())
+        return not waits
 
     def call_now(
         self, step: Step, *, waits: bool, started: list[SingleCall] | None = None, context: CallerContext | None = None
@@ -272,7 +281,7 @@ class AsyncClient:
             return None
         check_arguments((step,))
         objects = sent_before(context, (step,))
-        if objects or (objects is None and not self._is_current((step,))):
+        if objects or (objects is None and not self._is_current((step,), waits=waits)):
             return None
         self.check_room()
         context = context or CallerContext()
@@ -422,8 +431,7 @@ class AsyncClient:
 
     async def describe(self) -> Described:
         """Return the cluster as known to the connected node."""
-        peer = await self._session.connect()
-        reply = await peer.request(Describe(peer.next_u()))
+        reply = await self._session.request(Describe, waits=False)
         if not isinstance(reply, Described):
             raise ProtocolError(f"expected a description of the cluster, not {type(reply).__name__}")
         return reply
@@ -436,7 +444,7 @@ class AsyncClient:
         """
         if not member.url:
             raise ConnectError(f"node {member.name!r} has no address")
-        return await self._address.connect(member.url)
+        return await self._address.connect(member)
 
     async def meet(self, url: str) -> None:
         """Connect the cluster with the MPREG server at this address.
@@ -681,18 +689,13 @@ class AsyncClient:
         Returns:
             See `LocalFunctions.refresh`.
         """
+        await _within(timeout_s, self._session.wait_for_link())
         objects = sent_before(context, workflow.steps)
         if objects is None:
             functions = self._functions
             objects = {} if functions is None else await functions.refresh(workflow, self, uses_earlier=uses_earlier)
             note_sent(context, workflow.steps, objects)
-        try:
-            async with asyncio.timeout(None if timeout_s is None else timeout_s + OVERDUE_S):
-                await self._connect_patiently(workflow)
-        except TimeoutError as exc:
-            raise RunTimeoutError(
-                f"the run did not begin within its timeout of {timeout_s:g} s, because the cluster does not answer"
-            ) from exc
+        await _within(timeout_s, self._connect_patiently(workflow))
         if not self._libraries.is_current(workflow.steps, objects.get):
             await self._libraries.compare(self._versions_on)
         return objects
@@ -835,6 +838,20 @@ class RunOwner:
         return False
 
 
+async def _within(timeout_s: float | None, connecting: Awaitable[None]) -> None:
+    """Wait for a connection, but not much longer than the timeout of the run that needs it."""
+    if timeout_s is None:
+        await connecting
+        return
+    try:
+        async with asyncio.timeout(timeout_s + OVERDUE_S):
+            await connecting
+    except TimeoutError as exc:
+        raise RunTimeoutError(
+            f"the run did not begin within its timeout of {timeout_s:g} s, because the cluster does not answer"
+        ) from exc
+
+
 def _unused_name(plan: Plan, name: str) -> StepName:
     while name in plan.keys:
         name = f"*{name}"
@@ -875,8 +892,7 @@ async def _request_result(session: Session, request: Fetch) -> Fetched:
     """Send a request, which gets its `u` here."""
     if session.peer is None:
         raise ConnectError("the connection to the cluster is closed, so results can no longer be fetched")
-    peer = await session.connect()
-    reply = await peer.request(msgspec.structs.replace(request, u=peer.next_u()))
+    reply = await session.request(lambda u: msgspec.structs.replace(request, u=u), waits=True)
     if not isinstance(reply, Fetched):
         raise ProtocolError(f"expected the result of {request.step!r}, not {type(reply).__name__}")
     return reply

@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.deprecation import UserLine, user_line
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts, variables_of
@@ -71,21 +71,26 @@ class LibraryCheck:
             self._used |= libraries_to_compare(parts)
 
     async def compare(self, ask: Ask) -> None:
-        """Compare what `is_current` has noted."""
+        """Compare what `is_current` has noted, and wait a moment for the warnings."""
+        if (task := self.start(ask, user_line())) is not None:
+            await asyncio.wait((task,), timeout=_ANSWER_S)
+            if task.done():
+                task.result()  # A filter can turn the warning into an error.
+
+    def start(self, ask: Ask, line: UserLine) -> asyncio.Task[None] | None:
+        """Compare it in the background. Return None if there is nothing to do. Must be called on the loop."""
         libraries, lives = self._compared
         self._compared = self._used, _lives(self.nodes())
         new = self._used - libraries if self._compared[1] <= lives else self._used
         if not new:
-            return
+            return None
         nodes = tuple(sorted(name for name, _ in self._compared[1]))
-        task = asyncio.ensure_future(self._compare(ask, tuple(sorted(new)), nodes))
+        task = asyncio.ensure_future(self._compare(ask, tuple(sorted(new)), nodes, line))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        await asyncio.wait((task,), timeout=_ANSWER_S)
-        if task.done():
-            task.result()  # A filter can turn the warning into an error.
+        return task
 
-    async def _compare(self, ask: Ask, libraries: tuple[str, ...], nodes: tuple[NodeName, ...]) -> None:
+    async def _compare(self, ask: Ask, libraries: tuple[str, ...], nodes: tuple[NodeName, ...], line: UserLine) -> None:
         try:
             there = await ask(libraries, nodes)
         except MpregError:
@@ -100,7 +105,7 @@ class LibraryCheck:
                 if (text := other_version(name, theirs, here[name])) and (name, theirs) not in self._warned:
                     self._warned.add((name, theirs))
                     others = f" (like {listed(names[1:], 3)})" if names[1:] else ""
-                    user_line().warn(f"node {names[0]}{others} {text}")
+                    line.warn(f"node {names[0]}{others} {text}")
 
 
 def _lives(nodes: Iterable[Member]) -> frozenset[tuple[NodeName, int]]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import copy
 import math
 from collections import deque
 from collections.abc import Callable
@@ -26,6 +25,7 @@ from mpreg_lab.errors import (
     RunTimeoutError,
 )
 from mpreg_lab.protocol.messages import (
+    Alive,
     Append,
     Attach,
     Attached,
@@ -39,14 +39,16 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName, RunId, StepName
 from mpreg_lab.values.items import with_classes_shared
-from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.record import RunRecord, in_doubt
 
+from .link import Link
+from .lost_runs import call_lost, connection_lost, in_doubt_sentence
 from .reconnection import Dialer, Reconnection
 from .runs.releases import Releases
 from .runs.rows import RowRun
@@ -54,7 +56,6 @@ from .runs.run import Run
 from .sent_call import SentCall
 from .weak import release_unused
 
-_WHY = "_mpreg_why"
 GREETING_S = 5.0
 """How long a client waits for the first message of a node after it has connected."""
 OVERDUE_S = 1.0
@@ -67,6 +68,10 @@ _FORGET_S = 0.5
 _MOST_UNCONFIRMED = 64
 _MOST_UNCONFIRMED_BYTES = 4096
 """The answers of calls are confirmed together, unless they are so many, or one of them is so large."""
+_NOTABLE_OUTAGE_S = 10.0
+"""A link that is down for this long gets a warning, because scripts have no view."""
+_MOST_REPEATS = 10
+"""How often a request is sent again after its connection was lost. It may be the cause."""
 
 
 @dataclass(slots=True, eq=False)
@@ -82,6 +87,8 @@ class _Contact:
     """Marks the lists of the nodes that accept clients."""
     node: str = ""
     """The name of the node, if such a list has arrived."""
+    given_up: int = 0
+    """How many of the runs that the client has given up were cancelled with the greeting."""
 
 
 @dataclass(slots=True, eq=False)
@@ -129,7 +136,8 @@ class Session:
     Args:
         dialer: Opens connections.
         workers: The threads of the node, if it is in this process.
-        on_addresses: Called with the nodes that accept clients, after connecting and whenever they change.
+        on_addresses: Called with the nodes that accept clients, after connecting and whenever they change. Only for a
+            cluster that runs elsewhere, whose link the session then watches.
 
     Attributes:
         loop: The event loop, after the first connection.
@@ -145,7 +153,13 @@ class Session:
         on_addresses: Callable[[Described], object] | None = None,
     ) -> None:
         self._on_addresses = on_addresses
-        self._reconnection = Reconnection(dialer)
+        self._link = None if on_addresses is None else Link(dialer, self._on_link_change)
+        self._reconnection = Reconnection(dialer) if self._link is None else Reconnection(dialer, self._link.failed)
+        self._has_warned = False
+        self._given_up: list[RunId] = []
+        """The runs that have ended here, but that the node may still hold."""
+        self._requests = 0
+        """The number of requests that wait for a new connection."""
         self._workers = workers
         self._waiting: deque[Callable[[], object]] = deque()
         """Starts the runs and calls that wait for a worker thread."""
@@ -218,7 +232,9 @@ class Session:
         """
         async with self._dialling:
             if self._contact is None or self._contact.peer.closed:
-                contact = self.take(await self._reconnection.dial(has_runs=bool(self._active or self._sent)))
+                contact = self.take(
+                    await self._reconnection.dial(has_runs=bool(self._active or self._sent or self._requests))
+                )
                 try:
                     await _check_greeting(contact)
                 except BaseException:
@@ -227,6 +243,42 @@ class Session:
                 return contact.peer
             return self._contact.peer
 
+    async def wait_for_link(self) -> None:
+        """Wait while the runs of this session wait for the link to a cluster that runs elsewhere."""
+        if self._link is not None and not self.is_connected and self.is_busy:
+            await self._reconnection.ended()
+
+    async def request(self, message: Callable[[str], Message], *, waits: bool) -> Message:
+        """Send a request that may be repeated, given a function of its `u`, and return the reply.
+
+        Args:
+            waits: Whether it waits for a link that is down, as a run does. Otherwise, it only tries a new connection.
+        """
+        if waits:
+            await self.wait_for_link()
+        repeats = 0 if self._link is None else _MOST_REPEATS
+        while True:
+            peer = await self.connect()
+            try:
+                reply: Message = await peer.request(message(peer.next_u()))
+            except ConnectionLostError:
+                if not repeats or not peer.lost or peer.unreadable is not None or self._contact is None:
+                    raise
+                repeats -= 1
+                if waits and not await self._reconnected():
+                    raise
+            else:
+                return reply
+
+    async def _reconnected(self) -> bool:
+        self._requests += 1
+        try:
+            self._reconnection.start(self.connect, self._give_up)
+            await self._reconnection.ended()
+        finally:
+            self._requests -= 1
+        return self._contact is not None and (self.is_connected or self._link is None or not self._link.text)
+
     def take(self, connection: Connection) -> _Contact:
         """Use this connection from now on, and subscribe to all active runs."""
         settled = asyncio.Event()
@@ -234,6 +286,8 @@ class Session:
 
         def on_close(peer: Peer) -> None:
             settled.set()
+            if self._link is not None:
+                self._link.closed(peer)
             self._on_close(peer)
 
         contact = self._contact = _Contact(Peer(connection, self._on_message, on_close=on_close, dialled=True), settled)
@@ -241,13 +295,19 @@ class Session:
         self._tick()
         seen = {run_id: active.seen for run_id, active in self._active.copy().items()}
         kept = tuple(run_id for run_id in self.releases.kept() if run_id not in seen)
+        cancelled = [run_id for run_id, active in self._active.copy().items() if active.cancelled]
+        if self._link is not None:
+            self._link.watch(contact.peer)
+            cancelled += self._given_up
+            contact.given_up = len(self._given_up)
         if self._on_addresses is not None and connection.protocol == PROTOCOL:
+            for run_id in cancelled:  # Before a held run goes on. Without the token, only the later message counts.
+                contact.peer.post(Cancel(run_id))
             contact.addresses_u = contact.peer.next_u()
             contact.peer.post(Describe(contact.addresses_u, addresses=True))
         contact.peer.post(Attach(contact.peer.next_u(), seen, kept))
-        for run_id, active in self._active.copy().items():
-            if active.cancelled:
-                contact.peer.post(Cancel(run_id))
+        for run_id in cancelled:
+            contact.peer.post(Cancel(run_id))
         for message in self.releases.repeated():
             contact.peer.post(message)
         return contact
@@ -425,8 +485,10 @@ class Session:
             self._post(Cancel(active.run.id))
         if active.submit.timeout_s is not None:
             active.deadline = self.loop.call_later(active.submit.timeout_s, self._on_overdue, active, 2)
+        if self._link is not None and self._link.text:
+            active.run.record.link_down = self._link.text
         if self._contact.peer.closed:
-            self._reconnection.start(self.connect, self._lose_all)
+            self._reconnection.start(self.connect, self._give_up)
 
     def _deliver(self, active: _ActiveRun) -> None:
         """Start a run on this thread. If messages cannot be passed to the node directly, send them on the loop."""
@@ -508,6 +570,8 @@ class Session:
         if active is not None:
             active.cancelled = True
         self._post(Cancel(run_id))
+        if active is not None and self._link is not None and self._link.text:
+            self._end_cancelled(active)
 
     def _tick(self) -> None:
         """Report deleted runs and the changes of open ones, now and regularly until the session is closed."""
@@ -537,6 +601,8 @@ class Session:
         """Close the connection and end all active runs. The session reconnects when it is used again."""
         contact, self._contact = self._contact, None
         self._reconnection.cancel()
+        if self._link is not None:
+            self._link.stop()
         if self._next_tick is not None:
             self._next_tick.cancel()
             self._next_tick = None
@@ -550,6 +616,9 @@ class Session:
         if isinstance(message, Attached):
             if self._contact is not None and self._contact.peer is peer:
                 self._on_attached(self._contact, message)
+            return
+        if isinstance(message, Alive) and self._link is not None:
+            self._link.take(peer, message)
             return
         if isinstance(message, Described) and self._on_addresses is not None:
             if self._contact is not None and self._contact.peer is peer and message.u == self._contact.addresses_u:
@@ -610,12 +679,16 @@ class Session:
     def _on_attached(self, contact: _Contact, attached: Attached) -> None:
         contact.life = attached.life
         contact.settled.set()
+        del self._given_up[: contact.given_up]
+        contact.given_up = 0
         for run_id in attached.unknown:
             active = self._active.get(run_id)
             if active is not None:
                 self._on_unknown(active, contact)
         for run_id in attached.past:
-            self._lose(run_id, "the cluster ended the run, because the client was disconnected for too long")
+            self._lose(
+                run_id, "the cluster ended the run, because the client was disconnected for too long", is_cut_off=True
+            )
         for active in list(self._active.values()):
             active.contact = contact
             if active.shared is not None:
@@ -648,29 +721,60 @@ class Session:
                     # The client must not see what happens on the node until it has reconnected.
                     active.run.record = active.shared.copy()
             if len(self):
-                self._reconnection.start(self.connect, self._lose_all)
+                self._reconnection.start(self.connect, self._give_up)
 
-    def _lose_all(self, why: str) -> None:
+    def _on_link_change(self) -> None:
+        """Show in all runs whether the link is down. Those that were cancelled no longer wait for it."""
+        assert self._link is not None
+        text = self._link.text
+        if text:
+            self._make_runs_of_calls()
+        for active in list(self._active.values()):
+            active.run.record.link_down = text
+            if text and active.cancelled:
+                self._end_cancelled(active)
+        waiting = next((active.run for active in list(self._active.values()) if _is_awaited(active.run)), None)
+        is_needed = waiting is not None or self._requests or (self.peer is not None and self.peer.owed)
+        if text and is_needed and not self._has_warned and self._link.down_s >= _NOTABLE_OUTAGE_S:
+            self._has_warned = True
+            warn = (user_line() if waiting is None else waiting._user_line).warn
+            # Apart from this call, as a filter can raise it.
+            self.loop.call_soon(partial(warn, f"{text}. The work goes on when it returns", is_doubt=False))
+        self._has_warned &= bool(text)
+
+    def _end_cancelled(self, active: _ActiveRun) -> None:
+        steps = in_doubt(active.run.record, is_stale=not active.unsent)
+        why = f"the run was cancelled while the cluster could not be reached{in_doubt_sentence(steps)}"
+        self._end_run(active, RunCancelledError(why, run=active.run), is_stale=not active.unsent)
+
+    def _give_up(self, why: str) -> None:
+        self._lose_all(why, is_cut_off=self._reconnection.is_cut_off)
+
+    def _lose_all(self, why: str, *, is_cut_off: bool = False) -> None:
         self._make_runs_of_calls()
         for run_id in list(self._active):
-            self._lose(run_id, why)
+            self._lose(run_id, why, is_cut_off=is_cut_off)
         for call in list(self._calls.values()):
-            call.end(_call_lost(why, call.step.name))
+            call.end(call_lost(why, call.step.name))
 
-    def _lose(self, run_id: RunId, why: str) -> None:
+    def _lose(self, run_id: RunId, why: str, *, is_cut_off: bool = False) -> None:
+        """End a run with an error. `is_cut_off`: whether the node may have gone on with it, as any remote one may."""
         active = self._active.get(run_id)
         if active is None:
             return
         submit = active.submit
+        is_stale = (is_cut_off or self._link is not None) and not active.unsent
         if submit is not None and submit.is_call and not active.unsent:  # Its record does not show that it was sent.
-            self._end_run(active, _call_lost(why, submit.workflow.steps[0].name))
+            self._end_run(active, call_lost(why, submit.workflow.steps[0].name), is_stale=is_stale)
         else:
-            self._end_run(active, connection_lost(active.run.record, why))
+            self._end_run(active, connection_lost(active.run.record, why, is_stale=is_stale), is_stale=is_stale)
 
-    def _end_run(self, active: _ActiveRun, error: MpregError) -> None:
+    def _end_run(self, active: _ActiveRun, error: MpregError, *, is_stale: bool = False) -> None:
         """End a run of which no more messages are expected."""
         if self._remove(active):
-            active.run.lose(error, self.loop.time() - active.began_s)
+            if is_stale and self._link is not None:
+                self._given_up.append(active.run.id)
+            active.run.lose(error, self.loop.time() - active.began_s, is_stale=is_stale)
 
     def _remove(self, active: _ActiveRun) -> bool:
         """Remove a run that has ended. Return False if another thread has done this."""
@@ -696,11 +800,18 @@ class Session:
             return
         self._post(Cancel(active.run.id))
         why = f"the run took longer than {active.run.timeout:g} s, and its entry node, {peer.name}, does not answer"
-        self._end_run(active, RunTimeoutError(why + _unknown_outcomes(active.run.record)[1], run=active.run))
+        is_stale = self._link is not None
+        why += in_doubt_sentence(in_doubt(active.run.record, is_stale=is_stale))
+        self._end_run(active, RunTimeoutError(why, run=active.run), is_stale=is_stale)
 
     def _post(self, message: Message) -> None:
         if self._contact is not None:
             self._contact.peer.post(message)
+
+
+def _is_awaited(run: Run) -> bool:
+    """Whether a run has steps that have not ended. That of futures stays open without any."""
+    return not (isinstance(run, RowRun) and run.queue.is_idle)
 
 
 def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[..., object], *args: object) -> bool:
@@ -710,36 +821,6 @@ def call_soon(loop: asyncio.AbstractEventLoop, function: Callable[..., object], 
     except RuntimeError:
         return False
     return True
-
-
-def connection_lost(record: RunRecord, why: str) -> ConnectionLostError:
-    """Return an error that names the steps that may or may not have run. They are not retried, as they may have run."""
-    steps, sentence = _unknown_outcomes(record)
-    error = ConnectionLostError(why + sentence, step=steps[0] if len(steps) == 1 else None)
-    vars(error)[_WHY] = why
-    return error
-
-
-def _call_lost(why: str, step: StepName) -> ConnectionLostError:
-    return ConnectionLostError(f"{why}. The call of {step!r} may or may not have run", step=step)
-
-
-def for_one_call(error: ConnectionLostError, label: StepName) -> ConnectionLostError:
-    """Return an error for one of the calls that have lost a connection, which does not name the others."""
-    own = copy.copy(error)
-    own.args = (vars(error).get(_WHY, str(error)) + _in_doubt_sentence([label]),)
-    own.step = label
-    return own
-
-
-def _unknown_outcomes(record: RunRecord) -> tuple[list[StepName], str]:
-    """Return the steps that may or may not have run, and a sentence about them."""
-    steps = in_doubt(record)
-    return steps, _in_doubt_sentence(steps)
-
-
-def _in_doubt_sentence(steps: list[StepName]) -> str:
-    return f". These steps may or may not have run: {listed(map(repr, steps), 8)}" if steps else ""
 
 
 async def _check_greeting(contact: _Contact) -> None:

@@ -10,11 +10,15 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from mpreg_lab.errors import MpregError
-from mpreg_lab.protocol.messages import Describe, Described, Member, Message, NodeState, Watch, Watched
+from mpreg_lab.protocol.messages import Alive, Describe, Described, Member, Message, NodeState, Watch, Watched
+from mpreg_lab.protocol.version import PROTOCOL
 from mpreg_lab.transport.base import Connection
+from mpreg_lab.transport.heartbeat import Heartbeat
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ByName, NodeName
 from mpreg_lab.view.cluster_status import Belief, ClusterStatus, FunctionStatus, Life, NodeStatus
+
+from . import link
 
 if TYPE_CHECKING:
     from .aio import AsyncClient
@@ -33,14 +37,16 @@ Look = Callable[[Member], Awaitable[Connection]]
 class StatusWatch(ABC):
     """Watches the nodes of a cluster while there are listeners. Must be used on one event loop.
 
-    It subscribes to each node once. While nothing changes, no messages are sent.
+    It subscribes to each node once. While nothing changes, no status is sent.
 
     Args:
         look: Opens connections to nodes.
+        is_remote: Whether the links to them can fail, and so need heartbeats.
     """
 
-    def __init__(self, look: Look) -> None:
+    def __init__(self, look: Look, *, is_remote: bool = False) -> None:
         self._look = look
+        self._is_remote = is_remote
         self._listeners: dict[Callable[[ClusterStatus], object], ClusterStatus | None] = {}
         self._subscriptions: dict[tuple[NodeName, int], _Subscription] = {}
         self._elsewhere: dict[NodeName, Member] = {}
@@ -136,7 +142,7 @@ class StatusWatch(ABC):
             self._subscriptions.pop(life).stop()
         for life, member in wanted.items():
             if life not in self._subscriptions:
-                self._subscriptions[life] = _Subscription(member, self._look, self._on_status)
+                self._subscriptions[life] = _Subscription(member, self._look, self._on_status, self._is_remote)
 
     def _on_status(self, node: _Subscription) -> None:
         self.changed()
@@ -176,7 +182,7 @@ class RemoteWatch(StatusWatch):
     """Watches a cluster that was started elsewhere, beginning with the nodes that the client knows."""
 
     def __init__(self, client: AsyncClient) -> None:
-        super().__init__(client.look)
+        super().__init__(client.look, is_remote=True)
         self._name = ""
         self._client = client
 
@@ -243,7 +249,11 @@ async def when_heard(watch: StatusWatch, timeout_s: float) -> ClusterStatus:
 class _Subscription:
     """A subscription to the status of one node, until the node restarts."""
 
-    def __init__(self, member: Member, look: Look, on_status: Callable[[_Subscription], object]) -> None:
+    def __init__(
+        self, member: Member, look: Look, on_status: Callable[[_Subscription], object], is_remote: bool
+    ) -> None:
+        self._is_remote = is_remote
+        self._heartbeat: Heartbeat | None = None
         self.latest: Watched | None = None
         self.is_live = False
         self.pending = True
@@ -286,6 +296,8 @@ class _Subscription:
             self._heard = False
             self._peer = Peer(connection, self._on_message, on_close=self._end, dialled=True)
             self._peer.post(Watch(self._peer.next_u()))
+            if self._is_remote and connection.protocol == PROTOCOL:
+                self._heartbeat = Heartbeat(self._peer, self._on_beat)
             if self.pending:
                 asyncio.get_running_loop().call_later(_FIRST_STATUS_S, self._changed)
             await self._ended.wait()
@@ -294,7 +306,14 @@ class _Subscription:
             pause_s = _FIRST_PAUSE_S if self._heard else min(_LONGEST_PAUSE_S, 2 * pause_s)
             await asyncio.sleep(pause_s)
 
+    def _on_beat(self) -> None:
+        """Replace a connection that a relay may have forgotten. Until the node answers, the view shows it as silent."""
+        if (beat := self._heartbeat) is not None and beat.is_relayed and beat.silent_s >= link.SILENT_S:
+            beat.peer.abort()
+
     def _on_message(self, _: Peer, message: Message) -> None:
+        if isinstance(message, Alive) and self._heartbeat is not None:
+            self._heartbeat.take(message)
         if not isinstance(message, Watched):
             return
         before = self.latest
@@ -305,6 +324,8 @@ class _Subscription:
         self._changed()
 
     def _end(self, _: Peer) -> None:
+        if self._heartbeat is not None:
+            self._heartbeat.stop()
         self.is_live = False
         self._ended.set()
         self._changed()

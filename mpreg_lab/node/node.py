@@ -17,6 +17,7 @@ from mpreg_lab.errors import (
     ProtocolError,
 )
 from mpreg_lab.protocol.messages import (
+    Alive,
     Attach,
     Cancel,
     Describe,
@@ -72,7 +73,7 @@ _QUICK_START_S = 1.0
 Starting its process again ends all calls, but the new process must load the functions too.
 """
 
-_FOR_GUESTS = frozenset((Submit, Attach, Cancel, Fetch, Forget, Describe))
+_FOR_GUESTS = frozenset((Submit, Attach, Alive, Cancel, Fetch, Forget, Describe))
 """The messages that are accepted from clients without the token, if the cluster allows such clients."""
 
 

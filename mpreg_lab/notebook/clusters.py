@@ -46,6 +46,11 @@ def client_of(cluster: AnyCluster) -> Client:
     return cluster if isinstance(cluster, Client) else cluster._client
 
 
+def is_connection(cluster: AnyCluster) -> bool:
+    """Return whether `%mpreg connect` has made a cluster."""
+    return not isinstance(cluster, Client) and cluster._is_connection
+
+
 def has_only_threads(cluster: AnyCluster | None) -> bool:
     """Return whether all nodes of a cluster are in this process. None stands for the automatic cluster."""
     if not isinstance(cluster, LocalCluster) or cluster._registry.by_code:  # Node processes have an entry node here.

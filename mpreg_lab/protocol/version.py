@@ -24,6 +24,7 @@ HEADER = "Mpreg-Lab-Protocol"
 """The header of the handshake with the number. Protocols 1 and 2 do not have it."""
 HANDSHAKE = {HEADER: str(PROTOCOL)}
 """What both ends add to the headers of their handshake."""
+_REMEDY = "Install the same version of mpreg_lab for both, and restart the older one"
 
 
 def announced(headers: list[str]) -> int | None:
@@ -41,8 +42,13 @@ def mismatch(other: str, protocol: int | None, own: str) -> str:
     """
     return (
         f"{other} uses protocol {'1 or 2' if protocol is None else protocol} of mpreg_lab, but {own} uses protocol "
-        f"{PROTOCOL}. Install the same version of mpreg_lab for both, and restart the older one"
+        f"{PROTOCOL}. {_REMEDY}"
     )
+
+
+def is_mismatch(text: str) -> bool:
+    """Return whether an error message is that of `mismatch`."""
+    return text.endswith(_REMEDY)
 
 
 def refusal(frame: bytes | memoryview, protocol: int | None) -> Message | None:

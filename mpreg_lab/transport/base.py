@@ -25,6 +25,10 @@ Receiver = Callable[[Message | SingleCall], None]
 """Receives the messages that the other end passes directly, on any thread."""
 
 
+class UnansweredError(TimeoutError):
+    """The cause of a ConnectError if a connection was accepted, but its handshake was not answered."""
+
+
 class Connection(ABC):
     """One end of a bidirectional stream of complete frames in order. Belongs to the loop that created it."""
 
@@ -40,6 +44,9 @@ class Connection(ABC):
     peer_name: str
     """The name of the peer, for messages."""
 
+    addresses: tuple[str, str] = "", ""
+    """The addresses of the sockets at this end and the other one, as this one sees them. Empty: there are none."""
+
     max_frame_bytes: int = 1 << 30
     """The maximum size of a frame that is sent at once."""
 
@@ -49,6 +56,11 @@ class Connection(ABC):
 
     is_clear: Callable[[], bool] | None = None
     """Returns whether messages can be passed directly at the moment. None: always."""
+
+    @property
+    def received_bytes(self) -> int:
+        """The number of bytes that have arrived, including those of an incomplete frame. 0: they are not counted."""
+        return 0
 
     @property
     def receiver(self) -> Receiver | None:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import logging
 import socket
 import ssl
@@ -31,7 +32,7 @@ from .auth import (
     HandshakePolicy,
     public_name,
 )
-from .base import OPEN_TIMEOUT_S, Connection, OnEnd, OnFrame, Receiver
+from .base import OPEN_TIMEOUT_S, Connection, OnEnd, OnFrame, Receiver, UnansweredError
 from .tls import TlsLike, client_context, explain_tls_error, server_context
 from .tokens import can_be_sent, trimmed, without_tokens
 
@@ -62,7 +63,7 @@ Accept = Callable[[Connection], None]
 _OPTIONS: dict[str, Any] = {
     # On the loopback interface, compression takes more time than it saves.
     "compression": None,
-    # Heartbeats use their own connections. Here, a node that sends a large reply would appear dead.
+    # A busy process, or one that sends a large reply, would appear dead. See `heartbeat.py` and `node/peers`.
     "ping_interval": None,
     "close_timeout": _CLOSE_TIMEOUT_S,
     # Frames are consumed immediately. A queue would only pause and resume the socket.
@@ -84,6 +85,7 @@ class WebSocketConnection(Connection):
             # Clear the token after use, so that debuggers do not display it.
             websocket.request.headers.pop("Authorization", None)
         self._websocket = websocket
+        self.addresses = _socket_name(websocket.local_address), _socket_name(websocket.remote_address)
         self._loop = asyncio.get_running_loop()
         self._unsent: list[Frame] = []
         self._unsent_bytes = 0
@@ -159,6 +161,10 @@ class WebSocketConnection(Connection):
     def pending_bytes(self) -> int:
         return self._unsent_bytes + self._websocket.transport.get_write_buffer_size()
 
+    @property
+    def received_bytes(self) -> int:
+        return getattr(self._websocket, "read_bytes", 0)
+
     async def drained(self) -> None:
         self._flush()
         # Yield, because a socket that accepts everything immediately would block all other tasks.
@@ -183,6 +189,10 @@ class WebSocketConnection(Connection):
     def abort(self) -> None:
         self._unsent, self._unsent_bytes = [], 0
         self._websocket.transport.abort()
+
+
+def _socket_name(address: Any) -> str:
+    return f"{address[0]}:{address[1]}" if isinstance(address, tuple) else ""
 
 
 _CHECKS = {"TCP_KEEPIDLE": 10, "TCP_KEEPALIVE": 10, "TCP_KEEPINTVL": 5, "TCP_KEEPCNT": 4, "TCP_USER_TIMEOUT": 30_000}
@@ -338,6 +348,12 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
     from websockets.asyncio import client
     from websockets.exceptions import InvalidHandshake, InvalidStatus, InvalidURI
 
+    accepted = []
+
+    def create_connection(*args: Any, **kwargs: Any) -> ClientConnection:
+        accepted.append(True)  # asyncio calls this when the socket is connected.
+        return _counting()(*args, **kwargs)
+
     try:
         websocket = await client.connect(
             url,
@@ -347,13 +363,15 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
             # Otherwise, a proxy from the environment would be used even for local ports.
             proxy=None,
             open_timeout=timeout_s,
+            create_connection=create_connection,  # type: ignore[arg-type]  # The hint demands a class.
             max_size=WebSocketConnection.max_frame_bytes,
             **_OPTIONS,
         )
     except InvalidStatus as exc:
         raise ConnectError(f"cannot connect to {url}: {_refusal(exc.response)}") from exc
     except TimeoutError as exc:
-        raise ConnectError(f"cannot connect to {url}: no answer in {timeout_s:g} s") from exc
+        cause = UnansweredError() if accepted else exc
+        raise ConnectError(f"cannot connect to {url}: no answer in {timeout_s:g} s") from cause
     except ssl.SSLError as exc:
         raise ConnectError(f"cannot connect to {url}: {explain_tls_error(exc, host)}") from exc
     except (OSError, InvalidHandshake, InvalidURI) as exc:
@@ -421,18 +439,32 @@ def _bounded() -> type[ServerConnection]:
     from websockets.asyncio.server import ServerConnection
 
     class Bounded(ServerConnection):
-        _read_bytes = 0
+        read_bytes = 0
 
         def data_received(self, data: bytes) -> None:
-            if self.request is None:
-                self._read_bytes += len(data)
-                if self._read_bytes > MAX_HANDSHAKE_BYTES:
-                    self.transport.write(b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n")
-                    self.transport.close()
-                    return
+            self.read_bytes += len(data)
+            if self.request is None and self.read_bytes > MAX_HANDSHAKE_BYTES:
+                self.transport.write(b"HTTP/1.1 431 Request Header Fields Too Large\r\nConnection: close\r\n\r\n")
+                self.transport.close()
+                return
             super().data_received(data)
 
     return Bounded
+
+
+@functools.cache
+def _counting() -> type[ClientConnection]:
+    """Create a connection class that counts what it reads. On a slow link, one frame can take minutes."""
+    from websockets.asyncio.client import ClientConnection
+
+    class Counting(ClientConnection):
+        read_bytes = 0
+
+        def data_received(self, data: bytes) -> None:
+            self.read_bytes += len(data)
+            super().data_received(data)
+
+    return Counting
 
 
 def _address(url: str, error: type[ConnectError] | type[ClusterSpecError]) -> tuple[str, int, bool]:

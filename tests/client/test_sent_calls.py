@@ -116,7 +116,7 @@ def test_a_call_outlasts_its_connection_and_runs_once(cluster, url, entry, monke
 
 def test_the_answers_of_a_client_that_never_returns_are_discarded(cluster, url, entry, monkeypatch):
     monkeypatch.setattr(session.Session, "_confirm_answers", lambda _: None)
-    monkeypatch.setattr(client_runs, "KEEP_S", 0.01)
+    monkeypatch.setattr(client_runs, "WAIT_S", 0.01)
     with Relay(url) as relay, Client(relay.url, token=cluster.token) as client:
         client.members()
         client.call("echo", 1)

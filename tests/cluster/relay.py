@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
+import ssl
 from types import TracebackType
 from typing import Self
 from urllib.parse import urlsplit
@@ -12,17 +14,24 @@ from mpreg_lab.support.loop_thread import LoopThread
 
 
 class Relay:
-    """Listens at `url` and forwards all bytes to the address of a node. It runs on its own event loop."""
+    """Listens at `url` and forwards all bytes to the address of a node. It runs on its own event loop.
 
-    def __init__(self, target: str) -> None:
+    Args:
+        tls: Makes it a proxy at wss:// for a node at ws://.
+    """
+
+    def __init__(self, target: str, tls: ssl.SSLContext | None = None) -> None:
         self._target = urlsplit(target)
         self._loop = LoopThread("relay")
         self._writers: set[asyncio.StreamWriter] = set()
         self._open = True
+        self._flowing = asyncio.Event()
+        self._flowing.set()
+        self.bytes_per_s = math.inf
         self.taken = 0
         """The number of connections that were accepted."""
-        self._server = self._loop.call(asyncio.start_server(self._take, "127.0.0.1", 0))
-        self.url = f"ws://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
+        self._server = self._loop.call(asyncio.start_server(self._take, "127.0.0.1", 0, ssl=tls))
+        self.url = f"ws{'s' * bool(tls)}://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
     def cut(self, *, stay: bool = False) -> None:
         """Abort all connections, without a closing handshake.
@@ -39,9 +48,14 @@ class Relay:
 
         self._loop.call(cut())
 
+    def stall(self) -> None:
+        """Pass nothing on, and tell neither end, until `heal` is called."""
+        self._loop.call_soon(self._flowing.clear)
+
     def heal(self) -> None:
-        """Accept connections again."""
+        """Accept connections again, and pass their data on."""
         self._open = True
+        self._loop.call_soon(self._flowing.set)
 
     def target(self, target: str) -> None:
         """Forward new connections to another address."""
@@ -56,6 +70,7 @@ class Relay:
             await self._server.wait_closed()
 
         self.cut(stay=True)
+        self._loop.call_soon(self._flowing.set)
         self._loop.call(close())
         self._loop.stop()
 
@@ -66,12 +81,15 @@ class Relay:
             return
         there, back = await asyncio.open_connection(self._target.hostname, self._target.port)
         self._writers |= {writer, back}
-        await asyncio.gather(_pass_on(reader, back), _pass_on(there, writer))
+        await asyncio.gather(self._pass_on(reader, back), self._pass_on(there, writer))
 
-
-async def _pass_on(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.suppress(ConnectionError):
-        while some := await reader.read(65536):
-            writer.write(some)
-            await writer.drain()
+    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        with contextlib.suppress(OSError):
+            while some := await reader.read(int(min(65536, self.bytes_per_s / 50))):
+                await self._flowing.wait()
+                writer.write(some)
+                await writer.drain()
+                if self.bytes_per_s < math.inf:
+                    await asyncio.sleep(len(some) / self.bytes_per_s)
+        await self._flowing.wait()
         writer.transport.abort()

@@ -14,11 +14,11 @@ from typing import Any, NoReturn, cast
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.lost_runs import for_one_call
 from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.rows import RowOwner, RowRun
 from mpreg_lab.client.runs.run import Run, origins_of, refusal
 from mpreg_lab.client.runs.step_queue import StepQueue, SubmittedStep
-from mpreg_lab.client.session import for_one_call
 from mpreg_lab.errors import (
     ConnectionLostError,
     MpregError,
@@ -318,6 +318,7 @@ class RunOfRows(Run):
 
     def _read_rows(self) -> None:
         whole, record, since = self._whole.record, self._record, self._version
+        record.link_down = whole.link_down
         if since is None or (since == whole.version and self._left):
             return
         self._version, record.nodes = whole.version, whole.nodes

@@ -15,8 +15,8 @@ from msgspec.structs import replace
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.growing_run import start_growing
 from mpreg_lab.client.calls.starter import Starter
+from mpreg_lab.client.lost_runs import connection_lost
 from mpreg_lab.client.runs.run import Run, origins_of, refusal
-from mpreg_lab.client.session import connection_lost
 from mpreg_lab.client.stored_runs import SavedArgument, SavedItems, _refuse, _Unavailable, _unavailable
 from mpreg_lab.client.stored_runs.saving import INTERRUPTED
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError

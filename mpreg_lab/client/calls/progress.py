@@ -97,7 +97,7 @@ class Progress:
         runs = self._state[0]
         counts, can_grow = self._summary()
         waited_s, ended_before = self._waited()
-        stuck = self._stuck.text(runs)
+        stuck = next((run.record.link_down for run in runs if run.record.link_down), "") or self._stuck.text(runs)
         paused_s = max(map(_paused_s, runs), default=0.0)
         return progress_line(
             self.name, counts, waited_s, ended_before, can_grow=can_grow, stuck=stuck, paused_s=paused_s

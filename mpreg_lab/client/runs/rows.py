@@ -361,9 +361,9 @@ class RowRun(Run):
             replace_where(status, keys, lambda found: not found.ended, StepStatus.CANCELLED)
         super().finish(RunDone(done.u, refused=done.refused))
 
-    def lose(self, error: MpregError, now_s: float) -> None:
+    def lose(self, error: MpregError, now_s: float, *, is_stale: bool = False) -> None:
         self.queue.stop()
-        super().lose(error, now_s)
+        super().lose(error, now_s, is_stale=is_stale)
 
     def _end(self) -> None:
         record = self._record

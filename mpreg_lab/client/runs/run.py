@@ -210,6 +210,8 @@ class Run(SavedRun):
         self.taken: dict[str | tuple[Any, ...], Taken] = self._arrived.taken
         """The results that the caller has received and may modify, by name, as they were at that moment."""
         self._refused: Exception | None = None
+        self._on_new_record: Callable[[RunRecord], object] | None = None
+        """Tells the history that `lose` has replaced the record."""
         self._without_stages: Callable[[], Workflow] | None = None
         """Evaluates its cell again, with values in place of the stages that compute arguments."""
         if plan.workflow.watch is not None:
@@ -909,30 +911,32 @@ class Run(SavedRun):
             self._suggest_function(self._refused)
         self._end()
 
-    def lose(self, error: MpregError, now_s: float) -> None:
+    def lose(self, error: MpregError, now_s: float, *, is_stale: bool = False) -> None:
         """End the run with an error, because the client will not receive the outcome or no longer waits for it.
 
         Args:
             error: The exception of the run, and of all steps that were in progress.
             now_s: Seconds since the run began.
+            is_stale: See `in_doubt`. The steps then fail, even if the run is cancelled: they may have run.
         """
         if self.done:
             return
         self._refused = error
         # If the record is shared, the entry node may continue to modify it.
         self.record = self.record.copy()
+        if self._on_new_record is not None:
+            self._on_new_record(self.record)
         skipped = self._skipped_by_cause()
         for step in self.record.failed:
             if step.failure is not None and step.name not in self._errors:
                 # Only the text of this exception is known: the original would have arrived at the end of the run.
                 self._errors[step.name] = self._with_notes(step.name, _from_text(step.failure, step.name), skipped)
-        failure = (
-            None
-            if isinstance(error, RunCancelledError | RunTimeoutError)
-            else Failure(type(error).__name__, str(error))
-        )
-        for name in self.record.give_up(failure, now_s):
+        is_cancelled = isinstance(error, RunCancelledError | RunTimeoutError)
+        failure = None if is_cancelled and not is_stale else Failure(type(error).__name__, str(error))
+        for name in self.record.give_up(failure, now_s, is_stale=is_stale):
             self._errors[name] = error
+        if is_cancelled:
+            self.record.status = RunStatus.CANCELLED
         self._end()
 
     # --- helpers ---
@@ -985,9 +989,9 @@ class Run(SavedRun):
         self.raised = True
         return error.with_traceback(self._exceptions.traceback_of(error))
 
-    def _report_changes(self, seen: int = -1) -> None:
+    def _report_changes(self, seen: object = None) -> None:
         """Call the listeners if the record has changed, now and repeatedly until the run ends."""
-        version = self.record.version
+        version = self.record.version, self.record.link_down
         if not self.done:
             asyncio.get_running_loop().call_later(LIVE_S, self._report_changes, version)
             if version != seen:

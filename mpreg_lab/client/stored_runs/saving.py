@@ -13,12 +13,12 @@ from typing import Any, cast
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.client.lost_runs import connection_lost
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, origins_of
 from mpreg_lab.client.runs.saved_run import SavedRun
-from mpreg_lab.client.session import connection_lost
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.cache_entries import result_of
 from mpreg_lab.store import (

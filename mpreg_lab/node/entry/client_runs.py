@@ -31,6 +31,7 @@ from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.first_json import with_events
 from mpreg_lab.protocol.messages import (
+    Alive,
     Append,
     Attach,
     Attached,
@@ -48,6 +49,7 @@ from mpreg_lab.protocol.messages import (
     RunUpdate,
     Submit,
 )
+from mpreg_lab.transport.heartbeat import Heartbeat
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import NodeName, RunId, StepName
@@ -72,7 +74,11 @@ KEPT_RUNS = 64
 MOST_KEPT_RUNS = 50_000
 """Like KEPT_RUNS, for runs with `keep`. Their clients send Forget for each run that they no longer need."""
 KEEP_S = 30.0
-"""How long a run continues after its client has lost the connection."""
+"""How long a run continues without its client. Then it is held if the client sends heartbeats, or else cancelled."""
+WAIT_S = 3600.0
+"""How long the runs and answers of such a client are kept."""
+_CATCH_UP_S = 1.0
+"""The time for the messages that have waited behind a heartbeat while the link was down. They may cancel a held run."""
 MOST_ALONE = 50_000
 """The maximum number of runs without a client, as many as one client can have. The oldest is cancelled first."""
 RunObserver = Callable[[RunId, str, RunRecord], Callable[[Message], object] | None]
@@ -139,6 +145,9 @@ class ClientRuns:
         """Forgotten runs with results that other runs still use."""
         self._runs_by_peer: dict[Peer, set[RunId]] = {}
         self._disconnected: OrderedDict[RunId, asyncio.TimerHandle] = OrderedDict()
+        self._heartbeats: dict[Peer, Heartbeat] = {}
+        self._away: set[Peer] = set()
+        """The open connections whose runs are held."""
         self._past = PastRuns()
         self._answered = AnsweredCalls()
         self._early: dict[Peer, list[Append]] = {}
@@ -167,6 +176,7 @@ class ClientRuns:
             Append: self._on_append,
             SingleCall: self._on_single_call,
             Attach: self._on_attach,
+            Alive: self._on_alive,
             Cancel: self._on_cancel,
             Fetch: self._on_fetch,
             Forget: self._on_forget,
@@ -321,10 +331,15 @@ class ClientRuns:
 
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection. If it was lost, kept runs wait for their client. Others are cancelled."""
+        hold_s, end_s = None, KEEP_S
+        if (beat := self._heartbeats.pop(peer, None)) is not None:
+            beat.stop()
+            self._away.discard(peer)
+            hold_s, end_s = max(0.0, KEEP_S - beat.silent_s), max(0.0, WAIT_S - beat.silent_s)
         with self._lock:
             self._early.pop(peer, None)
             if self._answered and peer.lost and not self._stopped:
-                self._forget_answers_later(peer)
+                self._forget_answers_later(peer, end_s)
             else:
                 self._answered.forget_all_of(peer)
             for run_id in self._runs_by_peer.pop(peer, set()):
@@ -332,7 +347,7 @@ class ClientRuns:
                 if served is None:
                     continue
                 if peer.lost and served.run.report.kept and not self._stopped:
-                    self._wait_for_client(run_id, served)
+                    self._wait_for_client(run_id, served, hold_s, end_s)
                 else:
                     self._end(run_id, served.run, "the client has disconnected")
 
@@ -430,12 +445,17 @@ class ClientRuns:
                 else:
                     (past if run_id in self._past else unknown).append(run_id)
             for run_id in message.kept:
-                self._attach(peer, run_id)
+                self._attach(peer, run_id, goes_on=False)  # The client may have given it up, and then cancels it.
             self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
             for each, record in missed:
                 self._lock.send(partial(_answer, peer, each, record))
             for done in answers:
                 self._lock.send(partial(_post, peer, done))
+
+    def _on_alive(self, peer: Peer, message: Alive) -> None:
+        if peer not in self._heartbeats:
+            self._heartbeats[peer] = Heartbeat(peer, partial(self._on_beat, peer))
+        self._heartbeats[peer].take(message)
 
     def _on_cancel(self, peer: Peer, message: Cancel) -> None:
         with self._lock:
@@ -678,27 +698,58 @@ class ClientRuns:
 
     # --- lost clients ---
 
-    def _wait_for_client(self, run_id: RunId, served: _Served) -> None:
+    def _on_beat(self, peer: Peer) -> None:
+        """Hold the runs of a silent client whose connection a relay keeps open. Without a relay, the client is busy."""
+        beat = self._heartbeats[peer]
+        is_away = beat.is_relayed and beat.silent_s >= KEEP_S
+        if is_away and peer not in self._away:
+            self._away.add(peer)
+            self._hold_runs_of(peer)
+        elif peer in self._away and not is_away:
+            self._away.remove(peer)
+            asyncio.get_running_loop().call_later(_CATCH_UP_S, self._hold_runs_of, peer)
+        elif is_away and beat.silent_s >= WAIT_S:
+            peer.abort()
+
+    def _hold_runs_of(self, peer: Peer) -> None:
+        """Hold the runs of a connection if its client is away. Otherwise, let them go on."""
+        with self._lock:
+            for run_id in sorted(self._runs_by_peer.get(peer, ())):
+                if (served := self._served.get(run_id)) is not None:
+                    served.run.hold(is_held=peer in self._away)
+
+    def _wait_for_client(self, run_id: RunId, served: _Served, hold_s: float | None, end_s: float) -> None:
+        """Hold a run after some time, unless that is None, and cancel it after a longer time."""
         served.peer = None
-        timer = asyncio.get_running_loop().call_later(KEEP_S, self._give_up, run_id)
-        self._disconnected[run_id] = timer
+        loop = asyncio.get_running_loop()
+
+        def hold(left_s: float) -> None:
+            with self._lock:
+                if run_id in self._disconnected:
+                    self._disconnected[run_id] = loop.call_later(left_s, self._give_up, run_id)
+                    served.run.hold(is_held=True)
+
+        if hold_s is None or hold_s >= end_s:
+            self._disconnected[run_id] = loop.call_later(end_s, self._give_up, run_id)
+        else:
+            self._disconnected[run_id] = loop.call_later(hold_s, hold, end_s - hold_s)
         if len(self._disconnected) > MOST_ALONE:
             self._give_up(next(iter(self._disconnected)))
 
-    def _forget_answers_later(self, peer: Peer) -> None:
+    def _forget_answers_later(self, peer: Peer, delay_s: float) -> None:
         def forget() -> None:
             with self._lock:
                 self._answered.forget_all_of(peer)
 
-        asyncio.get_running_loop().call_later(KEEP_S, forget)
+        asyncio.get_running_loop().call_later(delay_s, forget)
 
     def _give_up(self, run_id: RunId) -> None:
         with self._lock:
             served = self._served.get(run_id)
             if served is not None and served.peer is None:
-                self._end(run_id, served.run, f"the client did not reconnect within {KEEP_S:g} s")
+                self._end(run_id, served.run, "the client did not reconnect in time")
 
-    def _attach(self, peer: Peer, run_id: RunId) -> EntryRun | None:
+    def _attach(self, peer: Peer, run_id: RunId, *, goes_on: bool = True) -> EntryRun | None:
         """Send the messages of a run to this connection from now on. Return the run, or None if there is none."""
         served = self._served.get(run_id)
         if served is None or not served.run.report.kept:
@@ -709,6 +760,8 @@ class ClientRuns:
             self._stop_waiting(run_id)
             served.peer = peer
             self._runs_by_peer.setdefault(peer, set()).add(run_id)
+        if goes_on:
+            served.run.hold(is_held=False)
         return served.run
 
     def _stop_waiting(self, run_id: RunId) -> None:

@@ -57,6 +57,7 @@ from mpreg_lab.workflow.scheduling.events import (
     Event,
     Execute,
     Freed,
+    Held,
     Lost,
     Raised,
     ReadJournal,
@@ -374,6 +375,11 @@ class EntryRun:
         before = self._scheduler.placed
         self._driver.feed([Freed(self._driver.now_s, demand, most)])
         return self._scheduler.placed > before
+
+    def hold(self, *, is_held: bool) -> None:
+        """Send no further steps to nodes, or go on."""
+        if is_held != self._scheduler.is_held and not self.over:
+            self._driver.feed([Held(self._driver.now_s, is_held)])
 
     def cancel(self, cause: MpregError) -> None:
         """Cancel the run. RunDone contains the cause."""

@@ -103,6 +103,7 @@ def headline(record: RunRecord, counts: Counter[StepStatus] | None = None) -> st
     for reason, count in Counter(record.table.waits_for.copy().values()).most_common(2):
         rest += f", {count:,} waiting for {line(reason, 60)}"
     rest += "".join(f", {text}" for text in _delays(record))
+    rest += f", {record.link_down}" if record.link_down else ""
     done = sum(n for status, n in counts.items() if status.succeeded)
     return f"{name}{done:,} of {len(record.table):,} done{rest}" + ", waiting for workers" * record.waits_for_workers
 

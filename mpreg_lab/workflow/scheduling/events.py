@@ -164,6 +164,12 @@ class Freed(_Event, frozen=True):
     """The maximum number of steps to place, if steps of other runs are waiting too."""
 
 
+class Held(_Event, frozen=True):
+    """The run sends no further steps to nodes, because its client is away, or it goes on."""
+
+    is_held: bool
+
+
 class Cancel(_Event, frozen=True):
     """The run is cancelled."""
 
@@ -236,6 +242,7 @@ Event = (
     | Lost
     | Tick
     | Freed
+    | Held
     | Cancel
     | Added
     | Supplied

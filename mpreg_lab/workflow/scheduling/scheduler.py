@@ -72,6 +72,7 @@ from .events import (
     Freed,
     HandedBack,
     HandedBackMany,
+    Held,
     Lost,
     Raised,
     ReadJournal,
@@ -127,6 +128,7 @@ class RunScheduler:
     Attributes:
         rows: The steps and their dependencies.
         is_open: Whether more steps can be added.
+        is_held: Whether ready steps stay in their queues. See Held.
         ended: In a run that began open, the keys of the steps that have ended, and in a table with ranges, ranges of
             those that have returned. The owner removes those it has seen.
         record: See RunRecord.
@@ -161,6 +163,7 @@ class RunScheduler:
             record = RunRecord(StepTable.growing()) if is_open else plan.record()
         self.rows = GrowingRows(record.table.new_column) if is_open else Rows(plan)
         self.is_open = is_open
+        self.is_held = False
         self.ended: list[int | range] | None = [] if is_open else None
         self.record = record
         self.record.nodes = tuple(nodes)
@@ -220,7 +223,7 @@ class RunScheduler:
     @property
     def open_demands(self) -> Collection[Demand]:
         """The demands that a free slot would serve now. The others wait for `n_jobs`, or for the end of a pause."""
-        if self.attempts.jobs is not None and self.attempts.jobs.is_reached():
+        if self.is_held or (self.attempts.jobs is not None and self.attempts.jobs.is_reached()):
             return ()
         if pauses := self._deadlines.pauses:
             return [demand for demand in self._ready_steps.queues if demand[0] not in pauses]
@@ -633,6 +636,11 @@ class RunScheduler:
             else:
                 self._ready(key, event.now_s)
 
+    def _held(self, event: Held) -> None:
+        self.is_held = event.is_held
+        if not event.is_held:  # No Freed event comes for the waiting steps, because no node has refused them.
+            self._place_waiting(set(self._ready_steps.queues), sys.maxsize, event.now_s)
+
     def _cancel(self, event: Cancel) -> None:
         self.is_open = False
         self._ready_steps.clear()
@@ -849,6 +857,8 @@ class RunScheduler:
             queue: Where the step has waited. The rest of its batch is taken from there.
             waiting: The length that the queue had with the step. 0: the step is still in it.
         """
+        if self.is_held:
+            return False
         if self.attempts.jobs is not None and self.attempts.jobs.is_reached():
             self._note_no_job(self._steps[key], self.attempts.jobs.most, now_s)
             return False
@@ -1317,6 +1327,7 @@ _HANDLE: dict[type, Callable[[RunScheduler, Any], None]] = {
     Lost: RunScheduler._lost,
     Tick: RunScheduler._tick,
     Freed: RunScheduler._freed,
+    Held: RunScheduler._held,
     Cancel: RunScheduler._cancel,
     Added: RunScheduler._added,
     Supplied: RunScheduler._supplied,

@@ -180,11 +180,10 @@ def test_a_run_whose_client_does_not_come_back_is_cancelled(cluster, monkeypatch
         run.wait(PATIENCE_S)
     assert str(caught.value) == (
         "the connection to the cluster was lost, and reconnecting failed: the link from client to entry is cut. "
-        "These steps may or may not have run: 's'"
+        "These steps may or may not have run: 's', 't'"  # The client cannot know how far the run has come.
     )
-    assert caught.value.step == "s"
-    assert {name: str(step.status) for name, step in run.record.steps.items()} == {"s": "failed", "t": "skipped"}
-    assert run.errors == {"s": caught.value}
+    assert {name: str(step.status) for name, step in run.record.steps.items()} == {"s": "failed", "t": "failed"}
+    assert run.errors == {"s": caught.value, "t": caught.value}
     assert run.record.duration_s is not None
     with pytest.raises(ConnectionLostError):
         run["s"]

@@ -62,6 +62,7 @@ def test_each_way_to_submit_warns_once(url, meters, heard):
     ways = {
         "argument": lambda client: client.call("echo", meters.Length()),
         "inside a list": lambda client: client.run(Workflow([Step("s", "echo", ([{"a": meters.Length()}],))])),
+        "not awaited": lambda client: client.submit(Workflow([Step("s", "echo", (meters.Length(),))])).wait(),
         "variable": lambda client: client.submit(lambda: meters.one()).result(),
         "import": lambda client: list(client.map(imports, range(3))),
         "items": lambda client: list(client.map("echo", [meters.Length() for _ in range(300)])),
@@ -72,6 +73,7 @@ def test_each_way_to_submit_warns_once(url, meters, heard):
             assert heard() == [WARNING] * count, name
             way(client)
             way(client)
+            until(lambda: len(heard()) > count)  # noqa: B023
         assert heard() == [WARNING] * (count + 1), name
 
 
