@@ -15,7 +15,7 @@ from mpreg_lab.client.cache.prediction import Prediction
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.notebook import settings
-from mpreg_lab.notebook.clusters import AnyCluster
+from mpreg_lab.notebook.clusters import AnyCluster, is_connection
 from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
@@ -61,6 +61,8 @@ def _run_read(read: ReadCell) -> object:
         value = show(submission)
     # After a failure in a loop, another run can have taken the place of the first.
     cell.parts.run = submission.noted.execution.cell.run() or submission.run
+    if cell.options.detach and is_connection(built.cluster) and not cell.options.notebook.silent:
+        cell.options.notebook.say("The run still ends with this kernel, although its cluster runs elsewhere.")
     _advise_on_speed(submission, built.cluster)
     return assign(submission, value)
 
