@@ -63,7 +63,7 @@ def connect(
         except ConnectError as error:
             if origin == tokens[-1][1] or not str(error).endswith(WRONG_TOKEN):
                 raise ConnectError(_with_remedy(str(error), origin)) from None
-    return _through_gateway(url, name, cluster_id)
+    return _through_gateway(url, name, cluster_id, tls)
 
 
 def note_on_python(cluster: ConnectedCluster) -> str:
@@ -162,7 +162,7 @@ def _is_our_node(url: str, token: Secret | None, tls: Tls | None) -> bool:
         loop.stop()
 
 
-def _through_gateway(url: str, name: str, cluster_id: str | None) -> ConnectedCluster:
+def _through_gateway(url: str, name: str, cluster_id: str | None, tls: Tls | None) -> ConnectedCluster:
     nodes: dict[str, list[str]] = {GATEWAY_NODE: []}
     with ExitStack() as cleanup:
         if cluster_id is None:
@@ -171,7 +171,7 @@ def _through_gateway(url: str, name: str, cluster_id: str | None) -> ConnectedCl
             gateway = _Gateway(nodes, store="", token=None, cluster_id=cluster_id)
         cleanup.callback(gateway.stop)
         try:
-            gateway.join(url)
+            gateway.join(url, tls=tls)
         except ClusterSpecError:
             raise ConnectError(
                 f"the MPREG server at {url} is from 2025, and only works with members of its cluster. "

@@ -24,6 +24,7 @@ class Relay:
         self._target = urlsplit(target)
         self._loop = LoopThread("relay")
         self._writers: set[asyncio.StreamWriter] = set()
+        self._forgotten: set[asyncio.StreamWriter] = set()
         self._open = True
         self._flowing = asyncio.Event()
         self._flowing.set()
@@ -52,6 +53,10 @@ class Relay:
         """Pass nothing on, and tell neither end, until `heal` is called."""
         self._loop.call_soon(self._flowing.clear)
 
+    def forget(self) -> None:
+        """Drop the data of the open connections from now on, as a firewall does. New ones work."""
+        self._loop.call_soon(lambda: self._forgotten.update(self._writers))
+
     def heal(self) -> None:
         """Accept connections again, and pass their data on."""
         self._open = True
@@ -79,14 +84,17 @@ class Relay:
         if not self._open:
             writer.transport.abort()
             return
+        self._writers.add(writer)
         there, back = await asyncio.open_connection(self._target.hostname, self._target.port)
-        self._writers |= {writer, back}
+        self._writers.add(back)
         await asyncio.gather(self._pass_on(reader, back), self._pass_on(there, writer))
 
     async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         with contextlib.suppress(OSError):
             while some := await reader.read(int(min(65536, self.bytes_per_s / 50))):
                 await self._flowing.wait()
+                if writer in self._forgotten:
+                    continue
                 writer.write(some)
                 await writer.drain()
                 if self.bytes_per_s < math.inf:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextvars import ContextVar
 from functools import partial
 from typing import Any
 
@@ -62,7 +63,7 @@ from mpreg_lab.protocol.mpreg import (
 )
 from mpreg_lab.protocol.mpreg_2026 import cluster_answer
 from mpreg_lab.step_context import current_step
-from mpreg_lab.transport import websocket
+from mpreg_lab.transport.base import OPEN_TIMEOUT_S
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
@@ -70,7 +71,7 @@ from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.scheduling.failures import retry_advice
 from mpreg_lab.workflow.steps.names import known_name
 
-from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, MpregServer, MpregServers, unique
+from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, Address, MpregServer, MpregServers, unique
 
 SIGHTINGS_S = 10.0
 """The interval between reports about the known nodes. MPREG nodes remove a node after 30 s without a report."""
@@ -161,8 +162,7 @@ class MpregPeers:
             return
         # Without an address, the node cannot be given calls: requests are only sent over connections that this side
         # opened.
-        if hello.advertised_urls and not self._is_ours(hello.advertised_urls[0]):
-            known = self._add_node(hello.advertised_urls[0])
+        if hello.advertised_urls and (known := self._sender_of(hello.advertised_urls[0])) is not None:
             known.greeters.add(peer)
             resources = tuple(sorted(set(hello.locs)))
             known.offers.setdefault(resources, {}).update(dict.fromkeys(hello.funs))
@@ -171,11 +171,31 @@ class MpregPeers:
                 self._make_available(known, (resources,))
         peer.post(Response("ADDED", None, u))
 
+    def _sender_of(self, reported: str) -> MpregNode | None:
+        """Return the node that reports an address as its own. None: it must not be called."""
+        if self._is_ours(reported):
+            return None
+        known = next((known for known in self._known.values() if known.reported == reported), None)
+        if known is None and reported not in self._known:
+            # Behind a proxy or tunnel, the node that the user has named answers under another address.
+            known = next((known for known in self._known.values() if known.is_expected and known.link), None)
+        if known is None and self._may_dial(reported):
+            known = self._add_node(reported)
+        if known is not None:
+            known.reported, known.is_expected = reported, False
+        return known
+
+    def _may_dial(self, url: str) -> bool:
+        """Whether to connect to an address that a node has reported. After wss://, none gets calls over ws://."""
+        is_encrypted = any(known.is_given and known.address.is_encrypted for known in self._known.values())
+        return url in self._known or not (is_encrypted and url.startswith("ws://"))
+
     def _on_gossip(self, message: Gossip) -> None:
         if message.cluster_id == self._cluster_id:
             for node in message.peers:
                 wanted = node.cluster_id == message.cluster_id and node.url.startswith(_SCHEMES)
-                if wanted and not self._is_ours(node.url) and len(self._known) < MOST:
+                is_new = not self._is_ours(node.url) and all(node.url != each.reported for each in self._known.values())
+                if wanted and is_new and self._may_dial(node.url) and len(self._known) < MOST:
                     self._add_node(node.url)
 
     def _on_response(self, link: Peer, message: Response) -> None:
@@ -222,6 +242,7 @@ class MpregPeers:
         if self._is_ours(url):
             raise ClusterError(f"the node at {url} is already in this cluster")
         known = self._add_node(url)
+        known.is_given, known.is_expected = True, not known.reported
         try:
             async with asyncio.timeout(MEET_S):
                 await asyncio.shield(known.met)
@@ -229,8 +250,9 @@ class MpregPeers:
         except TimeoutError:
             if known.met.done():
                 raise ConnectError(
-                    f"the MPREG node at {url} has not offered its functions within {MEET_S:g} s. It may still be "
-                    "trying to reach a cluster that has left, which takes 31 s per node. Its functions will appear then"
+                    f"the MPREG node at {url} has not offered its functions within {MEET_S:g} s. For that, it "
+                    f"must connect to {self._peers.itself.url}, which a node on another machine may be unable to. Or "
+                    "it is trying to reach a cluster that has left, which takes 31 s per node, and they appear then"
                 ) from None
             self._forget(known)
             raise ConnectError(f"cannot connect to {url}: no answer in {MEET_S:g} s") from None
@@ -323,7 +345,8 @@ class MpregPeers:
                 raise ClusterError(f"the address of an MPREG node must begin with ws:// or wss://, not {url!r:.100}")
             if len(self._known) >= MOST:
                 raise ClusterError(f"this node already knows {MOST} MPREG nodes, which is the limit")
-            known = self._known[url] = MpregNode(url)
+            given = None if self._servers is None else self._servers.given.get(url)
+            known = self._known[url] = MpregNode(given or Address(url))
             known.met.add_done_callback(_retrieve_exception)
             known.keeper = asyncio.ensure_future(self._keep(known))
         return known
@@ -333,7 +356,7 @@ class MpregPeers:
         pause_s, tries = PAUSE_S, 0
         while tries < TRIES:
             try:
-                connection = await websocket.connect(known.url)
+                connection = await known.address.connect(OPEN_TIMEOUT_S)
             except (MpregError, OSError, ValueError):
                 tries += 1
                 await asyncio.sleep(pause_s)
@@ -361,7 +384,9 @@ class MpregPeers:
         self._notify_others(known)
         while not link.closed:
             known.news.clear()
-            link.post(self._gossip())
+            # Our other nodes would call it at the address that it reports.
+            if not known.address.is_encrypted or known.reported.startswith("wss://"):
+                link.post(self._gossip())
             try:
                 async with asyncio.timeout(SIGHTINGS_S):
                     await known.news.wait()
@@ -380,7 +405,8 @@ class MpregPeers:
         """Return a list of all live nodes."""
         ours = (member for member in self._peers.own_members if member.url)
         nodes = {member.url: (tuple(info.name for info in member.functions), member.resources) for member in ours}
-        nodes |= {known.url: known.summary for known in self._known.values() if known.link is not None}
+        live = [known for known in self._known.values() if known.link is not None and not known.is_expected]
+        nodes |= {known.reported or known.url: known.summary for known in live}
         now_s, cluster_id = runtime.time(), self._cluster_id
         peers = (
             PeerInfo(url, functions, resources, now_s, cluster_id, (url,))
@@ -449,8 +475,15 @@ _SLOTS = 16
 class MpregNode:
     """An MPREG node."""
 
-    def __init__(self, url: str) -> None:
-        self.url = url
+    def __init__(self, address: Address) -> None:
+        self.address = address
+        self.url = address.url
+        self.reported = ""
+        """The address that it has reported as its own. Empty: it has not offered functions yet."""
+        self.is_given = False
+        """Whether the user has named it."""
+        self.is_expected = False
+        """Whether the user has named it, and it has yet to report its address."""
         self.offers: dict[tuple[Resource, ...], dict[FunctionName, None]] = {}
         self.offering = asyncio.Event()
         """Set while there are `offers`."""
@@ -521,6 +554,14 @@ async def _call(link: Peer, function: FunctionName, args: tuple[Any, ...], kwarg
     return answer
 
 
+_calling: ContextVar[MpregCalls] = ContextVar("mpreg_calling")
+
+
+async def _call_server(function: FunctionName, /, *args: Any, **kwargs: Any) -> Any:
+    """Not a method, because the checks of a step read all that its function refers to: here, the whole node."""
+    return await _calling.get().call(function, args, kwargs)
+
+
 class MpregCalls:
     """Calls functions of an MPREG node like async functions of this one.
 
@@ -539,6 +580,7 @@ class MpregCalls:
             self._find, 0, self._report, node=member.name, share_values=True, dispatcher=dispatcher
         )
         self.executor.caller.seed_error = self._seed_error
+        self.executor.caller.variables = ((_calling, self),)
 
     def _seed_error(self, call: Call) -> WorkflowError:
         return WorkflowError(
@@ -550,14 +592,15 @@ class MpregCalls:
     def _find(self, name: str) -> tuple[Function, bool]:
         """Return a coroutine function that calls the function of this name."""
         offered = known_name(name, [info.name for info in self.member.functions]) if not name.isascii() else name
-        return partial(self._call, FunctionName(offered)), True
+        return partial(_call_server, FunctionName(offered)), True
 
     def _report(self, run: RunId, outcomes: list[Outcome]) -> None:
         self._lock.send(partial(self.reports[run], outcomes))
         if not self.executor.unfinished:
             self.reports.clear()
 
-    async def _call(self, function: FunctionName, /, *args: Any, **kwargs: Any) -> Any:
+    async def call(self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+        """Call a function of the node for the current step."""
         step = current_step().step
         try:
             return await self._call_node(function, args, kwargs)

@@ -6,7 +6,8 @@ import asyncio
 import contextlib
 import math
 from collections.abc import Callable
-from typing import Any, Protocol
+from functools import partial
+from typing import Any, NamedTuple, Protocol
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import (
@@ -31,8 +32,10 @@ from mpreg_lab.protocol.mpreg_2026 import (
     read,
     status_request,
 )
+from mpreg_lab.system.machine import allow_open_files
 from mpreg_lab.transport import websocket
-from mpreg_lab.transport.base import Connection
+from mpreg_lab.transport.base import Connection, UnansweredError
+from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import ClusterId, Frame, FunctionName, NodeName, Resource
 
 MOST = 256
@@ -42,7 +45,13 @@ TRIES = 120
 """A node is forgotten after this many failed connection attempts in a row, which take about ten minutes."""
 
 SLOTS = 8
-"""The maximum number of connections for calls to one server, which executes the calls of a connection one by one."""
+"""How many calls a server gets at once at first. Each needs a connection, whose calls it executes one by one."""
+MOST_SLOTS = 1024
+"""Their number doubles up to this while they do not block the server, as those of async functions do not."""
+_PROMPT_S = 0.02
+"""A server is not blocked if it answers at most this much later than twice its quickest answer."""
+_DIRECT_S = 2.0
+"""How long to try the address that a server reports, if the user has reached its cluster under another one."""
 ANSWER_S = 5.0
 """How long a server may take to introduce itself and its cluster."""
 _OTHERS_S = 1.0
@@ -51,8 +60,23 @@ _BUSY_S = 3600.0
 """How long a server may take to accept a connection. A function that is not async blocks it."""
 _RECENT_S = 1.0
 """A server that has replied within this time is not blocked."""
-_KEEP_ALIVE_S = 20.0
-"""Servers close a connection after 60 s without a frame."""
+_KEEP_ALIVE_S = 8.0
+"""Servers close a connection after 60 s without a frame, and firewalls earlier. Two without a reply test the link."""
+
+
+class Address(NamedTuple):
+    """Where to connect, and which certificates to trust there."""
+
+    url: str
+    tls: TlsLike | None = None
+
+    @property
+    def is_encrypted(self) -> bool:
+        return self.url.startswith("wss://")
+
+    async def connect(self, timeout_s: float = _BUSY_S) -> Connection:
+        """Open a connection. Raises ConnectError if that fails."""
+        return await websocket.connect(self.url, tls=self.tls, timeout_s=timeout_s)
 
 
 class ServerConnection:
@@ -60,6 +84,7 @@ class ServerConnection:
 
     Attributes:
         server: The server at the other end. None: it has not identified itself.
+        frames: The number of frames that have arrived.
     """
 
     def __init__(self, connection: Connection, on_catalog: Callable[[Catalog], object]) -> None:
@@ -71,6 +96,7 @@ class ServerConnection:
         self._listed = asyncio.Event()
         """Set when the server has sent the functions of its cluster, or the connection has ended."""
         self.server: ServerStatus | None = None
+        self.frames = 0
         self.ended = asyncio.Event()
         connection.receive(self._on_frame, self._on_end)
 
@@ -127,6 +153,11 @@ class ServerConnection:
         u = unique()
         await self._request(u, status_request(self._name, cluster_id, u))
 
+    @property
+    def url(self) -> str:
+        """The address that it was opened to."""
+        return self._connection.peer_name
+
     def keep_alive(self, cluster_id: ClusterId) -> None:
         """Send a frame, so that the server does not close the connection."""
         self._connection.send(status_request(self._name, cluster_id, unique()))
@@ -145,6 +176,7 @@ class ServerConnection:
 
     def _on_frame(self, frame: Frame | Message) -> None:
         assert isinstance(frame, (str, bytes))
+        self.frames += 1
         try:
             match read(frame):
                 case Catalog() as catalog:
@@ -185,15 +217,19 @@ class MpregServer:
 
     Attributes:
         address: Where to connect. The address in `status` may only be valid in the network of the server.
+        given: The address that the user has given for its cluster. If that is encrypted, so is `address`.
+        slots: How many calls it gets at once.
         forwarded: Whether `address` belongs to another server, which forwards the calls. None: not known yet.
         available: Set while the server can be called.
         ended: The number of steps that have ended.
     """
 
-    def __init__(self, servers: MpregServers, status: ServerStatus, address: str) -> None:
+    def __init__(self, servers: MpregServers, status: ServerStatus, given: Address) -> None:
         self._servers = servers
         self.status = status
-        self.address = address
+        self.given = given
+        self.address = Address(status.server_url, given.tls)
+        self.slots = SLOTS
         self.forwarded: bool | None = None
         self.resources: frozenset[Resource] = frozenset()
         self.functions: dict[FunctionName, FunctionInfo] = {}
@@ -201,6 +237,11 @@ class MpregServer:
         self.ended = 0
         self._connections: list[ServerConnection] = []
         self._slots = asyncio.Semaphore(SLOTS)
+        self._calls = 0
+        self._sizing: asyncio.Task[None] | None = None
+        self._probe: ServerConnection | None = None
+        """Measures how quickly the server answers beside its calls."""
+        self._quickest_s = math.inf
         self._replied_s = -math.inf
         """When the server last replied, unless a later call may be blocking it."""
         self._quick: set[FunctionName] = set()
@@ -212,7 +253,7 @@ class MpregServer:
         infos = tuple(self.functions.values())
         resources = self.resources.union(*(info.resources for info in infos))
         url = self.status.server_url
-        return Member(NodeName(url), url, tuple(sorted(resources)), infos, SLOTS)
+        return Member(NodeName(url), url, tuple(sorted(resources)), infos, self.slots)
 
     @property
     def running(self) -> int:
@@ -226,9 +267,13 @@ class MpregServer:
             ConnectionLostError: If the connection ends first.
             Exception: The exception of the function.
         """
+        self._calls += 1
+        if self._calls >= self.slots and (self._sizing is None or self._sizing.done()):
+            self._sizing = asyncio.ensure_future(self._size_slots())
         try:
             return await self.request(function, args, kwargs)
         finally:
+            self._calls -= 1
             self.ended += 1
             self._servers.on_change()
 
@@ -243,11 +288,49 @@ class MpregServer:
             try:
                 reply = await connection.call(self.status, function, args, kwargs)
                 self._replied_s = runtime.monotonic()
+                self._quickest_s = min(self._quickest_s, self._replied_s - sent_s)
                 (self._quick.add if self._replied_s - sent_s < _RECENT_S else self._quick.discard)(function)
             except ConnectionLostError:
                 await self._connect()  # If this fails, the server has ended, and all its steps are lost.
                 raise
         return reply.value()
+
+    async def _size_slots(self) -> None:
+        """Add slots while all are in use and the server answers promptly. Remove them when its calls have ended.
+
+        A server that a sync function blocks gains nothing from more calls, which could then no longer be cancelled.
+        """
+        with contextlib.suppress(MpregError):
+            while self._calls:
+                if self._calls < self.slots or self.slots >= MOST_SLOTS or not await self._grow():
+                    await asyncio.sleep(PAUSE_S)
+        if self.slots > SLOTS:
+            self.slots, self._slots = SLOTS, asyncio.Semaphore(SLOTS)
+            self._servers.announce(self)
+
+    async def _grow(self) -> bool:
+        """Double the slots if the server is not blocked. Return whether it has."""
+        if self._probe is None or self._probe.closed or self._probe.url != self.address.url:
+            self._close_probe()
+            self._probe = ServerConnection(await self.address.connect(), _ignore)
+        probe = self._probe
+        for _ in range(2):  # The first can overtake calls that have just been sent.
+            sent_s = runtime.monotonic()
+            await probe.call(self.status, ECHO, (1,), {})
+            if runtime.monotonic() - sent_s > 2 * self._quickest_s + _PROMPT_S:
+                return False
+        if self._calls < self.slots or allow_open_files(self.slots) is not None:
+            return False
+        for _ in range(self.slots):
+            self._slots.release()
+        self.slots *= 2
+        self._servers.announce(self)
+        return True
+
+    def _close_probe(self) -> None:
+        if self._probe is not None:
+            self._probe.abort()
+        self._probe = None
 
     async def is_known(self) -> bool:
         """Return whether the server that forwards calls lists this one. A dead server stays listed for two minutes."""
@@ -262,11 +345,20 @@ class MpregServer:
 
     def keep_alive(self) -> None:
         """Prevent the server from closing connections, including those that wait for a forwarded call."""
-        for connection in self._connections:
-            connection.keep_alive(self.status.cluster_id)
+        if not self._calls:
+            self._close_probe()
+        for number, connection in enumerate(self._connections):
+            if number < self.slots or connection.busy or self._calls:
+                connection.keep_alive(self.status.cluster_id)
+            else:
+                connection.abort()
 
     def disconnect(self) -> None:
         """Close the connections for calls."""
+        if self._sizing is not None:
+            self._sizing.cancel()
+        self.slots, self._slots = SLOTS, asyncio.Semaphore(SLOTS)
+        self._close_probe()
         for connection in self._connections:
             connection.abort()
 
@@ -292,10 +384,10 @@ class MpregServer:
     async def _idle_connection(self) -> ServerConnection:
         self._connections = [connection for connection in self._connections if not connection.closed]
         for connection in self._connections:
-            if not connection.busy:
+            if not connection.busy and connection.url == self.address.url:
                 return connection
         try:
-            connection = ServerConnection(await websocket.connect(self.address, timeout_s=_BUSY_S), _ignore)
+            connection = ServerConnection(await self.address.connect(), _ignore)
         except ConnectError as exc:
             self._servers.lose(self)
             raise ConnectionLostError(str(exc)) from exc
@@ -315,9 +407,11 @@ class MpregServers:
 
     Attributes:
         on_change: Called when the available servers, their functions or the number of running calls have changed.
+        given: The addresses that the user has given, by their URLs. Servers of 2025 are among them.
     """
 
     def __init__(self) -> None:
+        self.given: dict[str, Address] = {}
         self._servers: dict[str, MpregServer] = {}
         self._nodes: dict[ServerUser, None] = {}
         self._tasks: dict[MpregServer, asyncio.Task[None]] = {}
@@ -339,8 +433,11 @@ class MpregServers:
         """Forget a node that has ended."""
         self._nodes.pop(node, None)
 
-    async def join(self, url: str) -> bool:
+    async def join(self, url: str, tls: TlsLike | None = None) -> bool:
         """Use the functions of the cluster that the server at an address belongs to.
+
+        That server is called at this address, whichever it reports. It forwards the calls of servers that cannot be
+        reached at theirs, or only without the encryption that this one has.
 
         Returns:
             False if the server uses the protocol of 2025.
@@ -348,13 +445,22 @@ class MpregServers:
         Raises:
             ConnectError: If no MPREG server replies.
         """
+        given = self.given[url] = Address(url, tls)
+        catalogs: list[Catalog] = []
         try:
             async with asyncio.timeout(ANSWER_S):
-                connection = await _open(url, self._on_catalog)
+                connection = await _open(given, catalogs.append)
                 connection.abort()
                 if connection.server is None:
                     return False
-                await self._add(connection.server, url).available.wait()
+                known = self._servers.get(connection.server.server_url)
+                if known is not None and not known.available.is_set():
+                    self._forget(known)  # It may be waiting for the answer of another address.
+                server = self._add(connection.server, given)
+                server.address, server.given, server.forwarded = given, given, False
+                for catalog in catalogs:
+                    self._on_catalog(given, catalog)
+                await server.available.wait()
         except TimeoutError:
             raise ConnectError(
                 f"the server at {url} has not replied within {ANSWER_S:g} s. If it is an MPREG server, it may be busy "
@@ -375,18 +481,18 @@ class MpregServers:
 
     # --- the functions of the cluster ---
 
-    def _add(self, status: ServerStatus, address: str) -> MpregServer:
+    def _add(self, status: ServerStatus, given: Address) -> MpregServer:
         server = self._servers.get(status.server_url)
         if server is None:
-            server = self._servers[status.server_url] = MpregServer(self, status, address)
+            server = self._servers[status.server_url] = MpregServer(self, status, given)
             self._tasks[server] = asyncio.ensure_future(self._keep(server))
         return server
 
-    def _on_catalog(self, catalog: Catalog) -> None:
+    def _on_catalog(self, given: Address, catalog: Catalog) -> None:
         changed: dict[MpregServer, None] = {}
         for known in catalog.nodes:
             if len(self._servers) < MOST:
-                self._add(ServerStatus(known.node_id, known.cluster_id), known.node_id)
+                self._add(ServerStatus(known.node_id, known.cluster_id), given)
             server = self._servers.get(known.node_id)
             if server is not None and server.resources != known.resources:
                 server.resources = known.resources
@@ -410,7 +516,7 @@ class MpregServers:
                 self._forget(server)
         for server in changed:
             if server.available.is_set():
-                self._announce(server)
+                self.announce(server)
                 describing = asyncio.ensure_future(self._describe(server))
                 self._describing.add(describing)
                 describing.add_done_callback(self._describing.discard)
@@ -420,13 +526,14 @@ class MpregServers:
         with contextlib.suppress(MpregError):
             infos = described(await server.request(DESCRIBE, (DESCRIBE_ALL,), {}))
             server.functions |= {name: info for name, info in infos.items() if name in server.functions}
-            if server.available.is_set():
-                self._announce(server)
+            self.announce(server)
 
-    def _announce(self, server: MpregServer) -> None:
-        for node in self._nodes:
-            node.server_changed(server)
-        self.on_change()
+    def announce(self, server: MpregServer) -> None:
+        """Tell the nodes that a server has changed, if it is available."""
+        if server.available.is_set():
+            for node in self._nodes:
+                node.server_changed(server)
+            self.on_change()
 
     # --- connections ---
 
@@ -452,15 +559,25 @@ class MpregServers:
                     # This also opens the first connection for calls.
                     await self._describe(server)
                     server.available.set()
-                    self._announce(server)
-                while not monitor.closed and (not server.forwarded or await server.is_known()):
-                    with contextlib.suppress(TimeoutError):
-                        await asyncio.wait_for(monitor.ended.wait(), _KEEP_ALIVE_S)
-                    monitor.keep_alive(server.status.cluster_id)
-                    server.keep_alive()
+                    self.announce(server)
+                await self._watch(server, monitor)
             finally:
                 monitor.abort()
         self._forget(server)
+
+    async def _watch(self, server: MpregServer, monitor: ServerConnection) -> None:
+        """Keep the connections to a server open, until one has ended, or their link is dead."""
+        unanswered, frames = 0, monitor.frames
+        while not monitor.closed and (not server.forwarded or unanswered or await server.is_known()):
+            monitor.keep_alive(server.status.cluster_id)
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(monitor.ended.wait(), _KEEP_ALIVE_S)
+            server.keep_alive()
+            unanswered, frames = (unanswered + 1) * (monitor.frames == frames), monitor.frames
+            # Only once, because the connections would fill the backlog of a busy server.
+            if unanswered == 2 and not monitor.closed and not await _is_busy(server) and monitor.frames == frames:
+                self.lose(server)
+                return
 
     async def _reach(self, server: MpregServer) -> ServerConnection:
         """Connect to a server, or to one that forwards calls to it.
@@ -468,10 +585,14 @@ class MpregServers:
         Raises:
             MpregError: If neither is possible.
         """
-        if not server.forwarded:
+        on_catalog = partial(self._on_catalog, server.given)
+        needs_tls = server.given.is_encrypted
+        if not server.forwarded and (server.address.is_encrypted or not needs_tls):
+            is_guess = server.forwarded is None and server.given.url not in self._servers
             try:
-                monitor = await _open(server.address, self._on_catalog)
-            except MpregError:
+                async with asyncio.timeout(_DIRECT_S if is_guess else None):
+                    monitor = await _open(server.address, on_catalog)
+            except (MpregError, TimeoutError):
                 if server.forwarded is False:
                     raise
             else:
@@ -481,9 +602,11 @@ class MpregServers:
                 monitor.abort()  # Its address belongs to another server here.
         # A server that has ended does not reply either, so this only ends when the caller gives up.
         direct = [other for other in self.available if other.forwarded is False]
+        direct = [other for other in direct if other.address.is_encrypted or not needs_tls]
         if not direct:
-            raise ConnectError(f"cannot connect to {server.address}")
-        monitor = await _open(direct[0].address, self._on_catalog)
+            raise ConnectError(f"cannot connect to {server.address.url}")
+        direct.sort(key=lambda other: other.given != server.given)
+        monitor = await _open(direct[0].address, on_catalog)
         try:
             (await monitor.call(server.status, ECHO, (1,), {})).value()
         except BaseException:
@@ -507,17 +630,32 @@ class MpregServers:
         self._tasks.pop(server).cancel()
 
 
-async def _open(url: str, on_catalog: Callable[[Catalog], object]) -> ServerConnection:
+async def _is_busy(server: MpregServer) -> bool:
+    """Return whether a silent server accepts a new connection, and does not answer there either."""
+    try:
+        connection = ServerConnection(await server.address.connect(ANSWER_S), _ignore)
+    except ConnectError as error:
+        return isinstance(error.__cause__, UnansweredError)
+    try:
+        await asyncio.wait_for(connection.check(server.status.cluster_id), ANSWER_S)
+    except (ConnectionLostError, TimeoutError):
+        return True
+    finally:
+        connection.abort()
+    return False
+
+
+async def _open(address: Address, on_catalog: Callable[[Catalog], object]) -> ServerConnection:
     """Connect to a server, and wait until it has sent the functions of its cluster. Servers of 2025 do not send any.
 
     Raises:
         ConnectError: If no MPREG server replies.
     """
-    connection = ServerConnection(await websocket.connect(url, timeout_s=_BUSY_S), on_catalog)
+    connection = ServerConnection(await address.connect(), on_catalog)
     try:
         await connection.identify()
     except ConnectionLostError as exc:
-        raise ConnectError(f"the server at {url} does not use the protocol of MPREG") from exc
+        raise ConnectError(f"the server at {address.url} does not use the protocol of MPREG") from exc
     except asyncio.CancelledError:
         connection.abort()
         raise
