@@ -11,8 +11,8 @@ When nothing arrives any more, the client opens a second connection, and keeps t
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable
+from datetime import datetime
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError, MpregError
@@ -110,7 +110,7 @@ class Link:
             self._down_at = beat.heard_at if self._was_silent else now
 
     def _note_down(self, error: MpregError) -> None:
-        since = time.strftime("%H:%M:%S", time.localtime(self._down_at or runtime.time()))
+        since = datetime.fromtimestamp(self._down_at or runtime.time()).astimezone().strftime("%H:%M:%S")
         self.text = f"the link to the cluster is down since {since}"
         if isinstance(error.__cause__, UnansweredError):
             self.text = f"no answer since {since}: the link to the cluster is down, or its node is busy"
