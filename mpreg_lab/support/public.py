@@ -65,7 +65,7 @@ MEMBERS = {
     "cluster.local.LocalCluster": f"{_NODE_ACTIONS} join join_async",
     "cluster.dask.DaskCluster": f"{_NODE_ACTIONS} log_async release_results release_results_async",
     "engine.inline.InlineEngine": "run",
-    "protocol.messages.Member": "functions generation name process resources slots url version",
+    "protocol.messages.Member": "functions generation is_standalone name process python resources slots url version",
     "transport.tls.Tls": "ca cert key",
     "view.cluster_status.Belief": "ALIVE LEFT LOST SUSPECTED",
     "view.cluster_status.ClusterStatus": "faults kind name nodes notice queued running state states",
