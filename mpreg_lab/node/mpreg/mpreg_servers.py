@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any, NamedTuple, Protocol
@@ -238,10 +239,12 @@ class MpregServer:
         self._connections: list[ServerConnection] = []
         self._slots = asyncio.Semaphore(SLOTS)
         self._calls = 0
+        self._running: Counter[FunctionName] = Counter()
+        self._shortest_s: dict[FunctionName, float] = {}
+        """The quickest answer of each function. If that blocks the server, nothing else is answered faster."""
         self._sizing: asyncio.Task[None] | None = None
         self._probe: ServerConnection | None = None
         """Measures how quickly the server answers beside its calls."""
-        self._quickest_s = math.inf
         self._replied_s = -math.inf
         """When the server last replied, unless a later call may be blocking it."""
         self._quick: set[FunctionName] = set()
@@ -268,12 +271,14 @@ class MpregServer:
             Exception: The exception of the function.
         """
         self._calls += 1
+        self._running[function] += 1
         if self._calls >= self.slots and (self._sizing is None or self._sizing.done()):
             self._sizing = asyncio.ensure_future(self._size_slots())
         try:
             return await self.request(function, args, kwargs)
         finally:
             self._calls -= 1
+            self._running[function] -= 1
             self.ended += 1
             self._servers.on_change()
 
@@ -288,7 +293,7 @@ class MpregServer:
             try:
                 reply = await connection.call(self.status, function, args, kwargs)
                 self._replied_s = runtime.monotonic()
-                self._quickest_s = min(self._quickest_s, self._replied_s - sent_s)
+                self._shortest_s[function] = min(self._shortest_s.get(function, math.inf), self._replied_s - sent_s)
                 (self._quick.add if self._replied_s - sent_s < _RECENT_S else self._quick.discard)(function)
             except ConnectionLostError:
                 await self._connect()  # If this fails, the server has ended, and all its steps are lost.
@@ -317,7 +322,7 @@ class MpregServer:
         for _ in range(2):  # The first can overtake calls that have just been sent.
             sent_s = runtime.monotonic()
             await probe.call(self.status, ECHO, (1,), {})
-            if runtime.monotonic() - sent_s > 2 * self._quickest_s + _PROMPT_S:
+            if runtime.monotonic() - sent_s > self._prompt_s():
                 return False
         if self._calls < self.slots or allow_open_files(self.slots) is not None:
             return False
@@ -326,6 +331,11 @@ class MpregServer:
         self.slots *= 2
         self._servers.announce(self)
         return True
+
+    def _prompt_s(self) -> float:
+        """Return how long an answer may take if the running calls do not block the server, even on a busy machine."""
+        of_calls_s = min([self._shortest_s.get(function, 0.0) for function in +self._running], default=0.0)
+        return max(2 * min(self._shortest_s.values(), default=0.0) + _PROMPT_S, of_calls_s / 2)
 
     def _close_probe(self) -> None:
         if self._probe is not None:
