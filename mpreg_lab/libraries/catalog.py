@@ -149,7 +149,7 @@ of_processor_clock = _fact(r"time\.process_time")
 """`%%mpreg_parallel` asks for these too, because the lines of one iteration can run in two processes."""
 reads_clock = _fact("(utc)?now today (time|perf_counter|monotonic|(process|thread)_time)(_ns)? default_timer")
 """By the last name: any clock. Stages ask, because they run ahead of their loop, where each clock would differ."""
-gives_new_value = _fact(r"uuid\.uuid[1467] secrets\..* (os|posix|nt)\.urandom .*\.(now|utcnow|today)")
+gives_new_value = _fact(r"uuid\.uuid[1467] secrets\..* (os|posix|nt)\.urandom")
 makes_generator = _fact("default_rng RandomState Random SystemRandom SeedSequence")
 """By the last name: without an argument, the calls that give other random numbers each time."""
 reads_date = _fact(r".*\.(now|utcnow|today) time\.(time|time_ns|strftime)")

@@ -37,12 +37,14 @@ class Judgement(NamedTuple):
     Attributes:
         is_work: Whether it makes a call that is slow or the user's own.
         must_stay: Whether it changes, draws or writes something.
+        changed: The variables of the cell whose objects a statement may change in place.
     """
 
     node: ast.AST
     facts: Facts
     is_work: bool
     must_stay: bool
+    changed: frozenset[str] = frozenset()
 
     def is_worth_steps(self, values: Mapping[str, object]) -> bool:
         """Whether its items, and the copies of the notebook's values, cost less than a stage may."""
@@ -74,7 +76,10 @@ class Judge:
         changes_notebook = not of_calls.changes.isdisjoint(self._of_notebook())
         facts = self._surveyor.survey(statement)
         self._is_seeded |= Act.SEEDS in facts.effects.acts
-        return Judgement(statement, facts, _is_work(statement, facts), changes_notebook or self._has_effects(facts))
+        variables = self._surveyor.variables.items() if facts.changes else ()
+        changed = frozenset(name for name, value in variables if not facts.changes.isdisjoint(reach(value)))
+        must_stay = changes_notebook or self._has_effects(facts)
+        return Judgement(statement, facts, _is_work(statement, facts), must_stay, changed)
 
     def peek(self, call: ast.expr) -> Judgement:
         """Judge an expression of the next statement. A copy of a variable would be no substitute for its value."""

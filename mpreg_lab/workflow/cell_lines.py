@@ -45,7 +45,7 @@ class CellLine(msgspec.Struct, frozen=True, omit_defaults=True):
         arguments: Otherwise, the code of the arguments that use variables, by their positions from 0 or their keywords.
         waits: Why it waits for lines whose results it does not use, such as `line 3 may write a database`.
         stages: If it is the rest of loops, the fan-outs of each of them. See `mpreg_lab.stages`.
-        is_stage: Whether it is such a fan-out.
+        is_stage: Whether it is such a fan-out, or a call inside an argument, which has nothing `below`.
         is_temporary: Whether only stages read its results. Large ones are released when these have ended.
         is_reduced: Whether the rest only receives its last result, and excerpts from the next stage.
         has_serial_work: Whether it is a rest that makes calls which may be slow.

@@ -54,7 +54,8 @@ def output_of(record: RunRecord, key: int, output: Mapping[int, str]) -> str:
     line = None if record.cell is None else record.cell.of(table.names[key])
     if line is None:
         return printed
-    if not (line.stages or line.is_stage):
+    is_inner_call = line.is_stage and not line.below  # No rest shows its output.
+    if is_inner_call or not (line.stages or line.is_stage):
         return with_warnings_at(line, printed)
     if line.is_stage:
         return ""

@@ -113,7 +113,7 @@ class Effects:
         printing: Its calls that print.
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
-        formula_names: For each function, the modules and functions that only a formula which it receives names.
+        formula_names: For each function, the modules, functions and numbers that only a formula which it receives names.
         compared: The objects that its functions compare with `is`, and get from several arguments or variables.
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
@@ -1097,7 +1097,10 @@ class Reader:
 
     def _note_formula_names(self, code: Code, texts: Sequence[str]) -> None:
         """A function is sent with what its own code and texts name, but not with what its arguments do."""
-        used = {word for text in texts for word in _CALLED_WORD.findall(text)} - code.names
+        used = {word for text in texts for word in _CALLED_WORD.findall(text)}
+        words = {word for text in texts for word in _WORD.findall(text)}
+        used |= {word for word in words if type(self._existing.namespace.get(word)) in (int, float)}
+        used -= code.names
         used = {name for name in used if name in self.variables or name in self._existing.namespace}
         if not used or not code.is_plain or code.node is None:
             return

@@ -272,7 +272,9 @@ class Surveyor(Reader):
             facts.may_write = call.name
         facts.pauses |= call.name == "sleep" and not is_in_function
         is_unseeded = catalog.makes_generator(call.name) and not (call.node.args or call.node.keywords)
-        facts.has_new_values |= bool(is_unseeded or catalog.gives_new_value(call.origin))
+        # A function often only times its work. The cache marks one that reads the date.
+        is_date = catalog.reads_date(call.origin) and not is_in_function
+        facts.has_new_values |= bool(is_unseeded or is_date or catalog.gives_new_value(call.origin))
         facts.logs |= call.origin.startswith("logging.")
         facts.is_slow |= catalog.is_slow_in_workflow(call.name)
         is_clock = bool(call.origin and catalog.reads_clock(call.name))

@@ -805,8 +805,15 @@ class Run(SavedRun):
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)
 
+    def _refuse_if_finished_by_cell(self, what: str) -> None:
+        if self._is_finished_by_cell:
+            raise WorkflowError(
+                f"the notebook has finished lines whose values cannot be sent, so this run cannot {what}"
+            )
+
     def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         """Check the arguments of `rerun`, and prepare it."""
+        self._refuse_if_finished_by_cell("run again without it. Run the cell again")
         others = self.record.other_lines
         if others and from_step not in others.own.lines and any(from_step in part.lines for part in others.parts):
             raise WorkflowError(f"{from_step!r} is no step of this run: its cell has run that line. Run the cell again")
@@ -860,6 +867,7 @@ class Run(SavedRun):
         for step in self.workflow.steps:
             if why := _why_no_arguments(step):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
+        self._refuse_if_finished_by_cell("be exported. Move each such line into a function")
         doubts = [notice.text for notice in self.notices if notice.kind != NoticeKind.ASSIGNMENT]
         try:
             text = python_script(self.template or self.workflow, doubts)

@@ -258,6 +258,10 @@ class DividedCell:
 
     def _run_rest(self) -> object:
         parts = self._cell.parts
+        # The results of the steps lack what the lines below them change in place.
+        changed = {name for each in self._statements[self._done :] for name in self._judgements[each].changed}
+        changed &= {name for each in self._statements[: self._done] for name in self._names_of(each)}
+        parts.add_values({name: self._variables[name] for name in changed & self._variables.keys()})
         try:
             return self._run_here(len(self._statements))
         except BaseException:
@@ -265,6 +269,9 @@ class DividedCell:
             if parts.run is not None and not self._options.notebook.silent:
                 show_end(parts.run, next(iter(displays_of(parts.run)), None))
             raise
+
+    def _names_of(self, statement: Statement) -> set[str]:
+        return {*statement.effects.assigns, *self._judgements[statement].changed}
 
     def _end(self, noted: BuiltCell, last: object) -> None:
         """Pass the variables on to later cells, and to the run."""

@@ -67,6 +67,17 @@ def test_the_calls_are_independent_steps_in_the_graph(notebook):
         assert run["place(0)"] != os.getpid()
 
 
+def test_their_prints_and_warnings_appear_in_the_order_of_python(notebook):
+    define(notebook, "import warnings\ndef loud(n):\n    print('call', n)\n    return n")
+    define(notebook, "def old():\n    warnings.warn('old is old')\n    return 0")
+
+    said = execute(notebook, "a = loud(0)\nresult = both(loud(loud(2)), loud(3))\nb = fit(old())")
+
+    assert "loud(3)" in notebook.user_ns["run"].record.steps
+    assert [line for line in said.splitlines() if line.startswith("call")] == ["call 0", "call 2", "call 2", "call 3"]
+    assert "old is old" in said
+
+
 def test_they_never_come_from_the_cache_but_the_call_around_them_does(notebook):
     ids = set()
     for _ in range(2):

@@ -503,6 +503,17 @@ def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(
     assert "keeps its old" not in shown.stdout
 
 
+@pytest.mark.parametrize("flags", ["--assign", ""])
+def test_the_run_has_what_the_lines_below_the_steps_change_in_place(notebook, flags):
+    run(notebook, "scores = {}")
+
+    execute(
+        notebook, "rows = scaled([2, 1])\nscores['a'] = square(3)\nscores['b'] = 0\nrows.sort()\nstore.save(1)", flags
+    )
+
+    assert run(notebook, "run['scores'], run['rows'], scores") == ({"a": 9, "b": 0}, [1, 2], {"a": 9, "b": 0})
+
+
 def test_ids_dates_and_draws_above_a_write_are_new_with_the_cache(notebook):
     notebook.run_cell(SALES, store_history=True).raise_error()
     made = [
@@ -518,6 +529,9 @@ def test_ids_dates_and_draws_above_a_write_are_new_with_the_cache(notebook):
             execute(notebook, f"a = square(2)\nnew = {value}\nb = square(3)\nstore.save(new)", "--cache")
         first, second = notebook.user_ns["store"].saved[-2:]
         assert first != second, value
+    notebook.run_cell("def timed(n): return datetime.datetime.now() and n", store_history=True)
+    for _ in range(2):
+        execute(notebook, "b = timed(3)\nstore.save(b)", "--cache")
     assert notebook.user_ns["run"].record.steps["b"].status == "cached"
 
 

@@ -121,6 +121,7 @@ def test_a_formula_finds_the_names_of_the_notebook_wherever_it_stands(notebook):
         "models = [smf.ols(each, data) for each in formulas]\nfound = len(models[1].exog_names)",
         "design = patsy.dmatrix('np.log(x)', data)\nfound = design.shape[1]",
         "names = terms('y ~ np.log(x)')\nfound = len(names)",
+        "names = terms('y ~ I(x * RATE)')\nfound = len(names)",
         "names = [terms(each) for each in formulas]\nfound = len(names[1])",
     ]
 

@@ -7,7 +7,13 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import Step, Workflow
-from mpreg_lab.errors import NotationError, UnknownStepError, UnserialisableArgumentError, UnserialisableResultError
+from mpreg_lab.errors import (
+    NotationError,
+    UnknownStepError,
+    UnserialisableArgumentError,
+    UnserialisableResultError,
+    WorkflowError,
+)
 from mpreg_lab.values.payload import Payload
 from tests.notebook.magics import test_magics
 from tests.notebook.workflow.everyday_cells import define, execute, in_plain_python, variables_of
@@ -98,6 +104,9 @@ def test_without_assign_the_values_go_to_the_run_and_to_later_cells_only(noteboo
     assert {name for name in notebook.user_ns.keys() - before if not name.startswith("_")} == {"run"}
     assert run.results == {"pid": run["pid"], "weak": [(0, 1), (1, 2)]}
     assert run["pid"] != os.getpid()
+    for refused in (run.rerun, run.to_python):
+        with pytest.raises(WorkflowError, match="the notebook has finished lines"):
+            refused()
     execute(notebook, "count = both(len(weak), len(roads))")
     assert notebook.user_ns["run"]["count"] == [2, 3]
 
