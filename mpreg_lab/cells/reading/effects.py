@@ -113,7 +113,7 @@ class Effects:
         printing: Its calls that print.
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
-        formula_names: For each function, the modules, functions and numbers that only a formula which it receives names.
+        formula_names: For each function, the variables that only a formula in its arguments names.
         compared: The objects that its functions compare with `is`, and get from several arguments or variables.
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
