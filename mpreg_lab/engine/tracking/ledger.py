@@ -85,6 +85,7 @@ class Ledger(Observer):
         self._certain: set[str] = set()  # those that it does
         self._probed: set[str] = set()  # paths whose existence only libraries have tested
         self._beyond_headers: set[str] = set()  # paths whose existence decides more than a header
+        self._resettable: set[str] = set()  # paths that the call may empty if they exist
         self._containers: list[Collection[str]] = []
         self._broad: dict[str, bool] = {}  # texts that can be folders or patterns, and whether they count in any case
         self._stamps: dict[str, dict[str, Stamp] | None] = {}  # the files of these; None: too many
@@ -141,10 +142,13 @@ class Ledger(Observer):
     def look(self, path: str, aspect: Aspect, *, own: bool = False) -> tuple[str, ...]:
         if (name := self._name(path, own=own)) is None or (name in self._changed and aspect != "names"):
             return ()
-        if own and (tests := self.path_tests.beyond_headers):
+        tests = self.path_tests
+        if own and (tests.beyond_headers or tests.before_resets):
             callers = [(frame.f_code, line) for frame, line in traceback.walk_stack(sys._getframe())]
-            if not tests.isdisjoint(callers):
+            if not tests.beyond_headers.isdisjoint(callers):
                 self._beyond_headers.add(name)
+            if not tests.before_resets.isdisjoint(callers):
+                self._resettable.add(name)
         if aspect == "kind" and own:
             self._probed.discard(name)
         elif aspect == "kind" and (name, aspect) not in self._inputs:
@@ -449,7 +453,7 @@ class Ledger(Observer):
     def _settle_resets(self) -> None:
         """Take `if exists(folder): rmtree(folder)` for a removal, also if the call has found no folder."""
         for name in self._created.copy() if self.path_tests.may_reset_folders else ():
-            if (self._was_tested(name) or self.path_tests.tries_to_create) and os.path.isdir(self._place(name)):
+            if (name in self._resettable or self.path_tests.tries_to_create) and os.path.isdir(self._place(name)):
                 self._removed.add(name)
 
     def _was_tested(self, name: str) -> bool:

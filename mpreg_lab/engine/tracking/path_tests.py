@@ -5,7 +5,8 @@
     if exists(folder): rmtree(folder)                                       # It would have emptied the folder.
 
 Each of these calls tests a path and then creates it, and its operations show no more. Nodes may lack the source, so
-this reads bytecode. A path is known by the last variable, attribute or text in its expression.
+this reads bytecode. A path is known by the last variable, attribute or text in its expression, or by all of them if
+the last is only a suffix.
 """
 
 from __future__ import annotations
@@ -23,6 +24,8 @@ from mpreg_lab.values.inspection.bytecode import ATTRIBUTE, mentions, with_inner
 
 _TESTS = frozenset(("exists", "lexists", "isfile", "is_file", "isdir", "is_dir", "access", "stat", "getsize"))
 _LISTINGS = frozenset(("glob", "iglob", "rglob", "iterdir", "listdir", "scandir", "walk"))
+_MOVES = frozenset(("move", "rename"))
+_NAME_PARTS = frozenset(("dirname", "basename", "splitext"))
 _LOGGING = frozenset(("debug", "info", "warning", "error"))
 _APPENDING_MODES = frozenset(("a", "ab", "at", "a+"))
 _WRITING_MODES = frozenset(("w", "wb", "wt", "x", "xb", "xt"))
@@ -39,14 +42,19 @@ class PathTests(NamedTuple):
     Attributes:
         may_begin_logs: Whether the code appends, and removes nothing.
         beyond_headers: If so, the functions and lines of the tests that may decide more than how a file is begun.
-        may_reset_folders: Whether it may empty a folder only if that exists.
-        tries_to_create: Whether it may learn that from a `FileExistsError`, without a test.
+        before_resets: Those of the tests after which it may empty a folder that exists, or move it away.
+        tries_to_create: Whether it may learn of such a folder from a `FileExistsError`, without a test.
     """
 
     may_begin_logs: bool = False
     beyond_headers: frozenset[tuple[CodeType, int]] = frozenset()
-    may_reset_folders: bool = False
+    before_resets: frozenset[tuple[CodeType, int]] = frozenset()
     tries_to_create: bool = False
+
+    @property
+    def may_reset_folders(self) -> bool:
+        """Whether the code may empty a folder only if that exists."""
+        return self.tries_to_create or bool(self.before_resets)
 
 
 class _Call(NamedTuple):
@@ -56,6 +64,13 @@ class _Call(NamedTuple):
     line: int
     name: str
     words: tuple[_Word, ...]
+    offset: int
+
+    @property
+    def path(self) -> set[_Word]:
+        """The words by which the path of a test is known."""
+        is_suffix = any(isinstance(word, str) and word.startswith(".") for word in self.words[-1:])
+        return set(self.words if is_suffix else self.words[-1:])
 
     @property
     def may_append(self) -> bool:
@@ -72,13 +87,44 @@ class _Call(NamedTuple):
 def path_tests_in(codes: Sequence[CodeType], uses: Iterable[Use]) -> PathTests:
     """Judge the user's code of a call. `uses` has the functions of libraries that it names."""
     names = {name for code in codes for name in mentions(code).names}
-    if any(map(conventions.removes_files, names)) or any(_REMOVING.fullmatch(use.name) for use in uses):
-        empties = "rmtree" in names or not _LISTINGS.isdisjoint(names)
-        tries = "FileExistsError" in names
-        return PathTests(may_reset_folders=empties and (tries or not _TESTS.isdisjoint(names)), tries_to_create=tries)
-    if all(_APPENDING_MODES.isdisjoint(mentions(code).texts) for code in codes):
-        return PathTests()
-    return PathTests(may_begin_logs=True, beyond_headers=_beyond_headers(tuple(codes)))
+    removes = any(map(conventions.removes_files, names)) or any(_REMOVING.fullmatch(use.name) for use in uses)
+    empties = removes and ("rmtree" in names or not _LISTINGS.isdisjoint(names))
+    found = PathTests(tries_to_create=empties and "FileExistsError" in names)
+    if (empties or not _MOVES.isdisjoint(names)) and not _TESTS.isdisjoint(names):
+        found = found._replace(before_resets=_before_resets(tuple(codes), empties=empties))
+    if removes or all(_APPENDING_MODES.isdisjoint(mentions(code).texts) for code in codes):
+        return found
+    return found._replace(may_begin_logs=True, beyond_headers=_beyond_headers(tuple(codes)))
+
+
+@functools.lru_cache(256)
+def _before_resets(codes: tuple[CodeType, ...], *, empties: bool) -> frozenset[tuple[CodeType, int]]:
+    """Return the tests that decide more than a creation. Unless the code `empties` folders, those of moved paths."""
+    calls = [call for code in codes for inner in with_inner(code) for call in _calls_in(inner, code)]
+    moves = [call for call in calls if call.name in _MOVES]
+    tests = [call for call in calls if call.name in _TESTS]
+    tests = [test for test in tests if empties or any(test.path.issubset(move.words) for move in moves)]
+    return frozenset((test.code, test.line) for test in tests if not _only_decides_creation(test, calls))
+
+
+def _only_decides_creation(test: _Call, calls: Sequence[_Call]) -> bool:
+    """Whether a test is that of `if not exists(folder): makedirs(folder)`, without `else` or further effects."""
+    later = [each for each in dis.get_instructions(test.code) if each.offset > test.offset]
+    jump, *later = [each for each in later if each.opname not in ("TO_BOOL", "EXTENDED_ARG", "NOP")]
+    if not (jump.opname.startswith("POP_JUMP") and jump.opname.endswith("IF_TRUE")) or jump.argval < jump.offset:
+        return False
+    body = [each for each in later if each.offset < jump.argval]
+    rest = later[len(body) :]
+    if len(rest) <= 2 and _outline(body[-len(rest) :]) == _outline(rest):  # Each branch has the function's `return`.
+        body = body[: -len(rest)]
+    if any(word in each.opname for each in body for word in ("JUMP", "RETURN", "RAISE", "STORE", "YIELD")):
+        return False
+    names = [call.name for call in calls if call.code is test.code and test.offset < call.offset < jump.argval]
+    return all(conventions.makes_folder(name) or _opens_nothing(name) for name in names)
+
+
+def _outline(instructions: Iterable[dis.Instruction]) -> list[tuple[str, int | None]]:
+    return [(each.opname, each.arg) for each in instructions]
 
 
 @functools.lru_cache(256)
@@ -87,13 +133,13 @@ def _beyond_headers(codes: tuple[CodeType, ...]) -> frozenset[tuple[CodeType, in
     calls = [call for code in codes for inner in with_inner(code) for call in _calls_in(inner, code)]
     writers = _without_reading(calls)
 
-    def is_log(word: _Word) -> bool:
-        uses = [call for call in calls if word in call.words and not _opens_nothing(call.name)]
+    def is_log(path: set[_Word]) -> bool:
+        uses = [call for call in calls if path.issubset(call.words) and not _opens_nothing(call.name)]
         appends = any(call.may_append or call.name in writers for call in uses)
         return appends and all(call.only_writes or call.name in writers for call in uses)
 
     tests = [call for call in calls if call.name in _TESTS]
-    return frozenset((test.code, test.line) for test in tests if not test.words or not is_log(test.words[-1]))
+    return frozenset((test.code, test.line) for test in tests if not test.words or not is_log(test.path))
 
 
 def _without_reading(calls: Sequence[_Call]) -> set[str]:
@@ -106,7 +152,8 @@ def _without_reading(calls: Sequence[_Call]) -> set[str]:
 
 
 def _opens_nothing(name: str) -> bool:
-    return name in _TESTS or name in _LOGGING or bool(conventions.builds_path(name) or conventions.prints(name))
+    is_known = name in _TESTS or name in _LOGGING or name in _NAME_PARTS
+    return is_known or bool(conventions.builds_path(name) or conventions.prints(name))
 
 
 def _calls_in(code: CodeType, function: CodeType) -> Iterator[_Call]:
@@ -124,8 +171,9 @@ def _calls_in(code: CodeType, function: CodeType) -> Iterator[_Call]:
             name = chain.pop() if chain else ""
             name = name if isinstance(name, str) else name[1]
             arguments = [chains.pop(place) for place in sorted(chains) if start < place < end]
-            words = (*chain, *(word for argument in arguments for word in argument))
-            yield _Call(code, start[0], name, words)
+            owner = [] if chain == ["os", "path"] else chain  # A global variable can be named `path` too.
+            words = (*owner, *(word for argument in arguments for word in argument))
+            yield _Call(code, start[0], name, words, each.offset)
             chain[:] = words if conventions.builds_path(name) else ()
         elif "LOAD_FAST" in each.opname or each.opname == "LOAD_DEREF":
             # From Python 3.13 on, one instruction can have two variables. The second has no place of its own.

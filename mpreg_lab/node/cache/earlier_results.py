@@ -5,7 +5,7 @@ from __future__ import annotations
 import functools
 import os
 from collections.abc import Callable, Mapping
-from pathlib import PurePath
+from pathlib import Path, PurePath
 from types import FunctionType
 from typing import Any
 
@@ -65,11 +65,22 @@ def _may_lack_test(about: About, parts: Parts) -> bool:
     """Whether a call may have created a file that it would now read, or a folder that it would now empty."""
     outputs = [each for each in about.files if each.is_output]
     has_begun_file = any(each.aspect == "appended" and each.value.startswith("0 ") for each in outputs)
-    has_made_folder = any(each.aspect == "kind" and each.value == FOLDER for each in outputs)
-    if not has_begun_file and not has_made_folder:
+    folders = [unescaped(each.path) for each in outputs if each.aspect == "kind" and each.value == FOLDER]
+    if not has_begun_file and not folders:
         return False
     tests = path_tests_of(parts)
-    return (has_begun_file and bool(tests.beyond_headers)) or (has_made_folder and tests.may_reset_folders)
+    if has_begun_file and tests.beyond_headers:
+        return True
+    written = {Path(unescaped(each.path)).absolute() for each in outputs}
+    return tests.may_reset_folders and any(_has_other_files(folder, written) for folder in folders)
+
+
+def _has_other_files(folder: str, written: set[Path]) -> bool:
+    """Whether emptying a folder would remove more than what a call has written."""
+    try:
+        return not written.issuperset(Path(folder).absolute().iterdir())
+    except OSError:
+        return True
 
 
 def _was_begun_anew(path: str, computed_at: float) -> bool:

@@ -41,6 +41,10 @@ READERS = {
         "path = Path(NAMES)\nif path.exists(): return len((path\n.read_text()).split())\n"
         "add_row(path, 1); add_row(path, 2); return 2"
     ),
+    "same suffix": (
+        "a = 'names'\nif os.path.exists(a + '.csv'): return len(lines_of(a + '.csv'))\n"
+        "add_row(a + '.csv', 1); add_row(a + '.csv', 2); return 2"
+    ),
     "created by appends": (
         "if os.path.exists(NAMES): return len(lines_of(NAMES))\nadd_row(NAMES, 1); add_row(NAMES, 2); return 2"
     ),
@@ -92,9 +96,15 @@ def test_so_is_a_file_that_it_reads_unless_it_is_empty(notebook):
         "if os.path.exists('settings.json'): lines_of('settings.json')\n"
         "if not os.path.exists(os.path.join(FOLDER, 'out.csv')): begin(os.path.join(FOLDER, 'out.csv'))\n"
         "add_row(os.path.join(FOLDER, 'out.csv'), k)",
+        "path = './out.csv'\nos.makedirs(os.path.dirname(path), exist_ok=True)\n"
+        "if not os.path.isfile(path): begin(path)\nadd_row(path, k)",
+        "os.path.relpath('settings.json')\nif not os.path.isfile(path): begin(path)\nadd_row(path, k)",
+        "a, b = 'in', 'out'\nlines_of(a + '.csv')\n"
+        "if not os.path.exists(b + '.csv'): begin(b + '.csv')\nadd_row(b + '.csv', k)",
     ],
 )
 def test_a_test_that_only_decides_about_a_header_keeps_the_hit(notebook, body):
+    run(notebook, "path = 'out.csv'\nPath('in.csv').touch()")
     define(notebook, "log(k)", body)
     statuses(notebook, "done = log(7)")
 
@@ -108,6 +118,10 @@ RESETS = [
     "if Path('out').exists(): shutil.rmtree('out')\nos.mkdir('out')\nPath('out/index.txt').write_text('')",
     "if not Path('out').exists(): return os.mkdir('out')\nfor old in Path('out').iterdir(): old.unlink()",
     "try: os.mkdir('out')\nexcept FileExistsError: shutil.rmtree('out'); os.mkdir('out')",
+    "if not os.path.exists('out'): os.mkdir('out')\nelse: shutil.rmtree('out'); os.mkdir('out')",
+    "old = True\nif not os.path.exists('out'): old = False\nif old: shutil.rmtree('out')\nos.mkdir('out')",
+    "if os.path.exists('out'): shutil.move('out', f'old{os.urandom(8).hex()}')\nos.mkdir('out')",
+    "out = Path('out')\nif out.exists(): out.rename(f'old{os.urandom(8).hex()}')\nout.mkdir()",
 ]
 
 
@@ -124,9 +138,23 @@ def test_a_step_that_resets_a_folder_does_so_although_it_was_missing_at_first(no
     assert [frames_after(notebook, ks) for ks in ([1, 2, 3], [1], [2])] == [[1, 2, 3], [1], [2]]
 
 
-def test_a_step_that_only_creates_a_missing_folder_stays_a_hit_when_files_are_added(notebook):
-    scratch = "Path('scratch').touch(); os.remove('scratch')"
-    define(notebook, "prepare()", f"if not os.path.exists('out'): os.mkdir('out')\n{scratch}")
+ENSURE = "if not os.path.exists('out'): os.mkdir('out')"
+SCRATCH = "os.mkdir('scratch'); shutil.rmtree('scratch')"
+
+
+@pytest.mark.parametrize(
+    "body",
+    [
+        f"{ENSURE}\nPath('scratch').touch(); os.remove('scratch')",
+        f"{ENSURE}\n{SCRATCH}",
+        f"{SCRATCH}\n{ENSURE}",
+        f"{ENSURE}\nos.mkdir('scratch')\nif os.path.exists('scratch'): shutil.rmtree('scratch')",
+        f"{ENSURE}\nPath('in').glob('*')\nbegin('out/a.part'); os.replace('out/a.part', 'out/a')",
+        "is_new = not os.path.exists('out')\nif is_new: os.mkdir('out')\nbegin('part'); shutil.move('part', 'out/a')",
+    ],
+)
+def test_a_step_that_only_creates_a_missing_folder_stays_a_hit_when_files_are_added(notebook, body):
+    define(notebook, "prepare()", body)
     statuses(notebook, "done = prepare()")
 
     Path("out/1.svg").touch()
@@ -151,13 +179,17 @@ def test_results_of_the_last_release_run_again_only_if_they_may_lack_such_a_test
     define(notebook, "reset()", RESETS[0])
     define(notebook, "log(k)", "if not os.path.exists('rows.csv'): begin('rows.csv')\nadd_row('rows.csv', k)")
     define(notebook, "prepare()", "if not os.path.exists('data'): os.mkdir('data')")
-    cells = ["size = count()", "done = reset()", "done = log(1)", "done = prepare()"]
+    define(notebook, "fit()", RESETS[1].replace("'out", "'model"))
+    cells = ["size = count()", "done = reset()", "done = log(1)", "done = prepare()", "done = fit()"]
     with caching_as("1.4.0"), monkeypatch.context() as patch:
         patch.setattr("mpreg_lab.engine.tracking.path_tests._beyond_headers", lambda _: frozenset())
         patch.setattr("mpreg_lab.engine.tracking.ledger.Ledger._settle_resets", lambda _: None)
         for cell in cells:
             statuses(notebook, cell)
+    Path("out/1.svg").touch()
 
     found = [statuses(notebook, cell) for cell in cells]
 
-    assert found == [{"done"}, {"done"}, {"cached"}, {"cached"}]
+    assert found == [{"done"}, {"done"}, {"cached"}, {"cached"}, {"cached"}]
+    Path("model/other.txt").touch()
+    assert statuses(notebook, "done = fit()") == {"done"}
