@@ -46,8 +46,10 @@ def _is_filled_on_first_use(name: str, before: Parts | None) -> bool:
     variable = name.rpartition(".")[2]
     codes = [each.__code__ for each in before.references if type(each) is FunctionType]
     users = [instructions(inner) for code in codes if variable in mentions(code).names for inner in with_inner(code)]
-    is_tested = any(_tests(each, variable) for each in users)
     for found in users:
+        # One test can stand for all that is loaded together, such as a tokenizer and its model.
+        assigned = {variable, *(each.argval for each in found if each.opname == "STORE_GLOBAL")}
+        is_tested = any(_tests(each, other) for each in users for other in assigned)
         uses = [each.opname.partition("_")[0] for each in found if each.argval == variable]
         # After `rates = load()`, a use of `rates` does not keep the next call from assigning it again.
         if {"LOAD", "STORE"} <= set(uses) and (uses[0] == "LOAD" or is_tested):

@@ -141,6 +141,16 @@ def test_no_warning_is_repeated_for_a_loader_whose_caller_tests_the_variable(not
     assert (found, "has changed" in said) == (2, False)
 
 
+def test_no_warning_is_repeated_for_variables_that_are_loaded_together(notebook):
+    loading = "global words, model\n    if words is None:\n        words, model = 1, 2"
+    notebook.begin(f"words = model = None\ndef predict():\n    {loading}\n    return words + model")
+    run(notebook, WORKFLOW + "found = predict()")
+
+    found, said = run(notebook, WORKFLOW + "found = predict()")
+
+    assert (found, "has changed" in said) == (3, False)
+
+
 # --- seeds ---
 
 SEEDING = """
