@@ -391,6 +391,11 @@ def _sources_of_members(sequence: ast.expr) -> Iterator[ast.expr]:
             yield from _sources_of_members(inner)
         case ast.Call(ast.Name("enumerate"), [inner, *_]) | ast.Subscript(inner, ast.Slice()):
             yield from _sources_of_members(inner)
+        case ast.Call(ast.Name("str" | "repr"), parts) | ast.Call(ast.Attribute(ast.Constant(), "format"), parts):
+            yield from (source for part in parts for source in _sources_of_members(part))
+        case ast.BinOp(left, ast.Add() | ast.Mod(), right):
+            parts = right.elts if isinstance(right, ast.Tuple) else [right]
+            yield from (source for part in (left, *parts) for source in _sources_of_members(part))
         case ast.GeneratorExp(item, levels) | ast.ListComp(item, levels):
             for level in levels:
                 if _has_text_of(item, {node.id for node in ast.walk(level.target) if isinstance(node, ast.Name)}):

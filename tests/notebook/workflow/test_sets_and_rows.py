@@ -242,6 +242,7 @@ def test_code_that_tests_counts_or_sorts_gets_no_warning(notebook, cell):
     [
         WORKFLOW + "made = load()\nprint('all:', ', '.join(made))\nprint(*made, sep=' ')\nshow(made, list(made))",
         WORKFLOW + "made = load()\ntext = '; '.join(f'{s}: {revenue(s)}' for s in made) + f'{list(made)[:3]}'",
+        WORKFLOW + "made = load()\nprint('%s' % list(made), '{}'.format(list(made)), 'all: ' + str(list(made)))",
         WORKFLOW + "made = load()\ntext = ' '.join([s.upper() for s in made]) + as_text(made)",
         WORKFLOW + "made = load()\nn = measured(made) + size_of(list(made)) + measured(chains['north'])",
         "list(cluster.map(measured, [shops])), cluster.submit(as_text, shops).result();",
