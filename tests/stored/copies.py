@@ -37,6 +37,7 @@ WITH_CODE = {
     "format-6": "3.11",
     "format-7": "3.11",
     "cached-results-6": "3.11",
+    "cached-results-8": "3.11",
     "format-2-python3.12": "3.12",
 }
 """The fixtures that have the parts `errors` and `code` of program.py, and the Python that wrote each of them."""

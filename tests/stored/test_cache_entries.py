@@ -55,6 +55,17 @@ def test_a_cell_gets_the_output_of_a_result_or_a_notice(tmp_path, monkeypatch):
     assert step_of("store", 2)[1].printed == ""
 
 
+def test_a_cell_gets_the_output_of_a_result_of_format_8(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    Path("numbers.txt").write_text("1 2 3")
+    entry = tmp_path / "store" / "cache" / step_of("store", 2)[1].cache.key
+    shutil.copyfile(FIXTURE.with_name("cache-entries-8") / "result", entry)
+
+    rows, step = step_of("store", 2, CellLines({}))
+
+    assert (rows, step.status, step.printed) == ([2, 4, 6], "cached", "3 numbers\n")
+
+
 def test_a_result_of_another_format_is_computed_again(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     Path("numbers.txt").write_text("1 2 3")
