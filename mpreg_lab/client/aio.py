@@ -238,32 +238,37 @@ class AsyncClient:
             return False
         plan = validate(workflow)
         check_arguments(plan.workflow.steps)
-        objects = sent_before(context, plan.workflow.steps)
-        if objects is None and not self._is_current(plan.workflow.steps, waits=waits or workflow.cell is not None):
+        objects = self._objects_now(plan.workflow.steps, context, waits=waits or workflow.cell is not None)
+        if objects is None:
             return False
         earlier = len(started)
         try:
-            self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy, objects=objects or {})
+            self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy, objects=objects)
         except (ConnectionLostError, CannotTravelError):
             # `begin` handles both: it connects to another node, or names the argument that cannot be pickled.
             del started[earlier:]
             return False
         return True
 
-    def _is_current(self, steps: Sequence[Step], *, uses_earlier: bool = False, waits: bool = True) -> bool:
-        """Return whether some steps can be sent without `connect_for`, if the client is connected. For any thread.
+    def _objects_now(
+        self, steps: Sequence[Step], context: CallerContext | None, *, uses_earlier: bool = False, waits: bool = True
+    ) -> Mapping[FunctionName, Callable[..., Any]] | None:
+        """Return what `connect_for` would, if the client is connected. None: that must be called. For any thread.
 
         Args:
             waits: Whether the caller can wait for the versions of libraries. If not, it may modify the arguments as
                 soon as it yields, so they are compared beside the steps.
         """
+        if (objects := sent_before(context, steps)) is not None:
+            return objects
         if self._functions is not None and not self._functions.is_current(steps, uses_earlier=uses_earlier):
-            return False
-        if self._libraries.is_current(steps):
-            return True
-        if not waits:
+            return None
+        if not self._libraries.is_current(steps):
+            if waits:
+                return None
             call_soon(self._session.loop, self._libraries.start, self._versions_on, user_line())
-        return not waits
+        note_sent(context, steps, {})
+        return {}
 
     def call_now(
         self, step: Step, *, waits: bool, started: list[SingleCall] | None = None, context: CallerContext | None = None
@@ -280,8 +285,8 @@ class AsyncClient:
         if peer is None or not (is_over_socket or self._session.is_direct) or references(step):
             return None
         check_arguments((step,))
-        objects = sent_before(context, (step,))
-        if objects or (objects is None and not self._is_current((step,), waits=waits)):
+        objects = self._objects_now((step,), context, waits=waits)
+        if objects is None or objects:
             return None
         self.check_room()
         context = context or CallerContext()

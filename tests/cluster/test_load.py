@@ -207,7 +207,8 @@ def test_a_restart_by_a_timeout_is_reported(is_guest):
 
 
 @pytest.mark.slow
-def test_functions_and_settings_are_captured_once(monkeypatch):
+@pytest.mark.parametrize("warm_up", [0, 0.01])  # With one, the first request finds that the nodes have the function.
+def test_functions_and_settings_are_captured_once(monkeypatch, warm_up):
     def precision():
         assert decimal.getcontext().prec == 7
 
@@ -219,7 +220,7 @@ def test_functions_and_settings_are_captured_once(monkeypatch):
         for work in ("precision", Workflow([Step("a", "precision"), Step("b", "precision")]), fan_out):
             compared.clear()
 
-            load = load_test(cluster, work, callers=1, requests=30)
+            load = load_test(cluster, work, callers=1, requests=30, warm_up=warm_up)
 
             assert (load.errors, len(load.requests())) == ({}, 30)
             assert 0 < len(compared) < 10

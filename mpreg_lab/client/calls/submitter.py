@@ -19,7 +19,6 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import OTHER_CLUSTER, AsyncClient, RunOwner, with_saved_results
 from mpreg_lab.client.arguments import are_plain, check_arguments, check_wholly, have_plain_arguments, shared_arguments
-from mpreg_lab.client.captured import Captured, sent_before
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, note_functions, place_on_nodes
@@ -568,12 +567,8 @@ class Submitter:
         aio = self.aio
         if self.loop.alive and aio._session.is_connected:
             aio.check_room()
-            if (objects := sent_before(context, steps)) is not None:
+            if (objects := aio._objects_now(steps, context, uses_earlier=uses_earlier)) is not None:
                 return objects
-            # `connect_for` notes the functions in a captured context.
-            is_new = isinstance(context, Captured)
-            if not (is_new and aio._functions is not None) and aio._is_current(steps, uses_earlier=uses_earlier):
-                return {}
         return self.call(aio.connect_for(Workflow(steps), None, uses_earlier=uses_earlier, context=context), doing)
 
     def _capture(self, steps: Sequence[Step], payloads: Sequence[Payload]) -> None:
