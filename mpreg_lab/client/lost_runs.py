@@ -22,7 +22,8 @@ def connection_lost(record: RunRecord, why: str, *, is_stale: bool = False) -> C
         is_stale: See `in_doubt`.
     """
     steps = in_doubt(record, is_stale=is_stale)
-    error = ConnectionLostError(why + in_doubt_sentence(steps), step=steps[0] if len(steps) == 1 else None)
+    sent = in_doubt(record) or steps  # Those that were known to be under way.
+    error = ConnectionLostError(why + in_doubt_sentence(steps), step=sent[0] if len(sent) == 1 else None)
     vars(error)[_WHY] = why
     return error
 

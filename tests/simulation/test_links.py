@@ -208,6 +208,18 @@ def test_a_run_that_is_given_up_names_each_step_that_may_have_run_and_is_not_lis
     simulated(scenario, is_hidden=is_hidden)
 
 
+def test_the_error_of_a_run_that_is_given_up_has_the_step_that_was_under_way():
+    def scenario(here: Site) -> None:
+        run = here.client.submit(Workflow([Step("a", "send", ("a", 20.0)), Step("b", "send", ("b", 0.0, Ref("a")))]))
+        runtime.sleep(7)
+        here.fail(State.REFUSING)
+        run.join(100)
+        assert str(run.exception).endswith("may or may not have run: 'a', 'b'")
+        assert run.exception.step == "a"
+
+    simulated(scenario)
+
+
 def test_many_steps_are_named_by_their_ranges():
     def scenario(here: Site) -> None:
         run = here.mails(500)
