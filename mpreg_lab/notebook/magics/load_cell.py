@@ -7,10 +7,9 @@ import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, redirect_stdout
 from io import StringIO
-from itertools import chain, islice
+from itertools import chain
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from mpreg_lab import runtime
 from mpreg_lab.cluster.local import Launched
 from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.clusters import AnyCluster, Notebook
@@ -19,10 +18,20 @@ from mpreg_lab.notebook.workflow.building import BuiltWorkflow, build
 from mpreg_lab.notebook.workflow.options import WorkflowOptions
 from mpreg_lab.notebook.workflow.reading import WorkflowCell, read_cell
 from mpreg_lab.support.frames import importing_much
-from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Workflow
 
-from .load_data import MAGIC, Each, arguments_with, read_each, rows_of, side_by_side, values_of, with_quoted_code
+from . import load_data
+from .load_data import (
+    MAGIC,
+    Each,
+    arguments_with,
+    in_time,
+    read_each,
+    rows_of,
+    side_by_side,
+    values_of,
+    with_quoted_code,
+)
 from .load_messages import about_values, without_assign
 
 if TYPE_CHECKING:
@@ -34,7 +43,6 @@ if TYPE_CHECKING:
 
 _WARM_UP_S = float("0.5")
 """An object of its own, so that `--warm-up 0.5` can be told from no option. See `load.plan.WARM_UP_S`."""
-_SLOW_BUILD_S = 5.0
 _LEVELS = re.compile(r"(?<!\S)(--callers|--rate)[=\s]\s*([\d.]+(?:\s*,\s*[\d.]+|\s+[\d.]+(?![^\s,]))+)(?!\S)")
 _OF_OTHER_TOOLS = {
     **dict.fromkeys(("--users", "-u", "--vus", "--concurrency", "--connections", "--clients"), "--callers"),
@@ -125,7 +133,7 @@ class LoadCell(NamedTuple):
 
         names, values = self.notebook.names, {}
         for option in each:
-            values[option.variable], left_out = values_of(option, names)
+            values[option.variable], left_out = values_of(option, names, self.text)
             self._say(left_out)
         variables = side_by_side(values) if values else iter([{}])
         with _restoring(names, values):
@@ -134,25 +142,18 @@ class LoadCell(NamedTuple):
             if unused := sorted(values.keys() - built.read.mentioned.read):
                 raise MagicError(f"{MAGIC}: --each varies {unused[0]!r}, but the cell does not use that name")
             self._say("\n".join([*without_assign(messages).splitlines(), *about_values(built, values)]))
-            if values and (arguments := arguments_with(values, built)) is not None:
-                places = [Place(argument.step, argument.slot) for argument in arguments]
-                return cluster, Varied(built.workflow, places, rows_of(arguments, variables, names))
             count = int(min(max(map(len, values.values()), default=1), plan.most_requests))
-            return cluster, [built.workflow, *self._rebuilt(options, islice(variables, count - 1), count)]
-
-    def _rebuilt(self, options: WorkflowOptions, later: Iterator[dict[str, object]], count: int) -> Iterator[Workflow]:
-        """Build the cell for each further set of variables."""
-        began_s, is_told = runtime.monotonic(), False
-        for done, variables in enumerate(later, 1):
-            self.notebook.names.update(variables)
-            yield self._build(options)[1].workflow
-            took_s = runtime.monotonic() - began_s
-            if not is_told and took_s > _SLOW_BUILD_S / 10 and took_s / done * count > _SLOW_BUILD_S:
-                is_told = True
-                self._say(
-                    f"Preparing {count:,} values takes about {duration(math.ceil(took_s / done * count))}, because the "
-                    "cell is built for each. That is not needed if they are only used in the arguments of calls"
-                )
+            if values and (arguments := arguments_with(values, built)) is not None:
+                limit_s = math.inf if plan.requests else load_data.ARGUMENTS_S
+                later = in_time(variables, count, limit_s, self._say, "the arguments are computed for each")
+                places = [Place(argument.step, argument.slot) for argument in arguments]
+                return cluster, Varied(built.workflow, places, rows_of(arguments, later, names))
+            workflows, limit_s = [built.workflow], math.inf if plan.requests else load_data.BUILDS_S
+            why = "the cell is built for each, as it does not only use them in the arguments of calls"
+            for each_set in in_time(variables, count, limit_s, self._say, why):
+                names.update(each_set)
+                workflows.append(self._build(options)[1].workflow)
+            return cluster, workflows
 
     def _say(self, text: str) -> None:
         if text:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import argparse
 import ast
+import math
 import re
 import shlex
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence, Sized
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from itertools import islice
 from typing import Any, NamedTuple
@@ -17,15 +18,23 @@ from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
+from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
 from mpreg_lab.workflow.steps.containers import find
 
 MAGIC = "%%mpreg_load"
 MOST_VALUES = 1_000_000
 MOST_ENDLESS = 100_000
-_LEAST_ENDLESS = 200
+_LEAST_VALUES = 200
+"""So many are used, however long they take."""
 _ENDLESS_S = 2.0
-"""An iterator may never end. So it is read up to the first number, or beyond the second for this time."""
+"""An iterator may never end. So it is read up to `MOST_ENDLESS`, or for this time."""
+_ESTIMATE_S = 0.5
+"""After this time, it is known how long all values would take to prepare."""
+_SLOW_S = 5.0
+ARGUMENTS_S = 5.0
+BUILDS_S = 30.0
+"""The longest preparation. That of arguments is shorter, because it can fill a gigabyte in a second."""
 
 _STRING = re.compile(r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""")
 _EACH = re.compile(rf"""{_STRING.pattern}|(?<!\S)--each(?:=|\s+)\w+=(?=[^\s"'])""")
@@ -77,11 +86,11 @@ def _end_of_code(line: str, position: int) -> int | None:
     return position
 
 
-def values_of(each: Each, names: dict[str, Any]) -> tuple[list[object], str]:
-    """Return the values of an option, and a message if some are left out."""
+def values_of(each: Each, names: dict[str, Any], cell: str) -> tuple[list[object], str]:
+    """Return the values of an option for the text of a cell, and a message if some are left out."""
     try:
         given = _evaluated(each.code, names)
-        values = _listed(given)
+        values = _listed(given, selects_columns=_selects_columns(each.variable, cell))
     except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
         raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
     if not values:
@@ -107,7 +116,17 @@ def _evaluated(code: str, names: dict[str, Any]) -> object:
         raise
 
 
-def _listed(given: Any) -> list[object]:
+def _selects_columns(variable: str, cell: str) -> bool:
+    """Whether a cell has the variable as an index, as in `table[name]` or `table.loc[:, name]`. A row cannot be one."""
+    try:
+        indexes = [part.slice for part in ast.walk(parsing.parse_module(cell)) if isinstance(part, ast.Subscript)]
+    except SyntaxError:
+        return False
+    parts = [part for each in indexes for part in (each.elts if isinstance(each, ast.Tuple | ast.List) else [each])]
+    return any(isinstance(part, ast.Name) and part.id == variable for part in parts)
+
+
+def _listed(given: Any, *, selects_columns: bool) -> list[object]:
     """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
     library, kind = next(
         (
@@ -117,7 +136,7 @@ def _listed(given: Any) -> list[object]:
         ),
         ("", ""),
     )
-    if library == "pandas":
+    if library == "pandas" and not selects_columns:
         given = given.head(MOST_VALUES + 1).to_dict("records")
     elif library == "polars":
         rows = given.head(MOST_VALUES + 1)
@@ -129,7 +148,7 @@ def _listed(given: Any) -> list[object]:
         return values if len(values) <= MOST_VALUES else [*values[:-1], _MORE]
     values, until_s = [], runtime.monotonic() + _ENDLESS_S
     for value in given:
-        if len(values) == MOST_ENDLESS or (len(values) >= _LEAST_ENDLESS and runtime.monotonic() > until_s):
+        if len(values) == MOST_ENDLESS or (len(values) >= _LEAST_VALUES and runtime.monotonic() > until_s):
             return [*values, _MORE]
         values.append(value)
     return values
@@ -144,8 +163,33 @@ def side_by_side(values: Mapping[str, Sequence[object]]) -> Iterator[dict[str, o
         yield {name: each[number % len(each)] for name, each in values.items()}
 
 
+def in_time(
+    later: Iterable[dict[str, object]], count: int, limit_s: float, say: Callable[[str], object], why: str
+) -> Iterator[dict[str, object]]:
+    """Yield the variables after the first, of `count` in all. End early if the caller needs too long for all of them.
+
+    Args:
+        why: What takes the time, for the messages.
+    """
+    began_s, is_told = runtime.monotonic(), False
+    for done, variables in enumerate(islice(later, count - 1), 1):
+        took_s = runtime.monotonic() - began_s
+        all_s = took_s / done * count if took_s > _ESTIMATE_S else 0.0
+        if all_s > limit_s and count > _LEAST_VALUES:
+            if done >= _LEAST_VALUES:
+                say(
+                    f"Only the first {done:,} values are prepared, and repeated. All {count:,} would take about "
+                    f"{duration(math.ceil(all_s))}, because {why}. --requests lifts this limit."
+                )
+                return
+        elif all_s > _SLOW_S and not is_told:
+            is_told = True
+            say(f"Preparing {count:,} values takes about {duration(math.ceil(all_s))}, because {why}.")
+        yield variables
+
+
 class Argument(NamedTuple):
-    """An argument of a step that the notebook computes from the variables of `--each`.
+    """An argument of a step that the notebook computes for each value of `--each`.
 
     Attributes:
         slot: Its position, or its keyword.
@@ -159,7 +203,7 @@ class Argument(NamedTuple):
 
 
 def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Argument] | None:
-    """Return the arguments that use some variables. None: the cell also uses them in another way.
+    """Return the arguments that use some variables, or contain calls. None: the cell also has these elsewhere.
 
     Replacing these arguments takes microseconds, and building the cell again milliseconds.
     """
@@ -170,9 +214,16 @@ def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Arg
         return None
     runs = {name for name in read.mentioned.read if isinstance(read.cell.variables.get(name), Run)}
     of_steps = read.mentioned.assigned | read.earlier.keys() | runs
+    # A call can draw a value, or read the variables as globals.
+    calls = {ast.unparse(call.node) for call in read.draft.nested()}
+
+    def uses_in(node: ast.AST) -> int:
+        made = sum(isinstance(part, ast.Call) and ast.unparse(part) in calls for part in ast.walk(node))
+        return made + sum(name in variables for name in _names(node))
+
     found = []
     for statement in statements:
-        uses = sum(name in variables for name in _names(statement))
+        uses = uses_in(statement)
         if not uses:
             continue
         call, step = call_of(statement), _step_of(statement, built)
@@ -183,7 +234,7 @@ def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Arg
         nodes = [*call.args, *(each.value for each in call.keywords)]
         slots: list[tuple[int | str, object]] = [*enumerate(step.args), *step.kwargs.items()]
         for node, (slot, value) in zip(nodes, slots, strict=True):
-            if count := sum(name in variables for name in _names(node)):
+            if count := uses_in(node):
                 is_lazy = any(isinstance(part, _LAZY) for part in ast.walk(node))
                 if is_lazy or of_steps.intersection(_names(node)) or list(find(((value,),), Ref)):
                     return None
@@ -195,17 +246,19 @@ def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Arg
 
 
 def rows_of(
-    arguments: Sequence[Argument], later: Iterable[Mapping[str, object]], names: Mapping[str, Any]
+    arguments: Sequence[Argument], later: Iterable[Mapping[str, object]], names: dict[str, Any]
 ) -> list[tuple[object, ...]]:
-    """Return the values of the arguments for each request: those of the workflow, then for each set of variables."""
+    """Return the values of the arguments for each request: those of the workflow, then for each set of variables.
+
+    The variables are assigned in `names`, where the functions that the arguments call can read them too.
+    """
     whole = ast.Expression(ast.Tuple([each.node for each in arguments], ast.Load()))
     code = compile(ast.fix_missing_locations(whole), "<--each>", "eval")
-    scope = dict(names)
     rows = [tuple([each.first for each in arguments])]
     for variables in later:
-        scope.update(variables)
+        names.update(variables)
         try:
-            rows.append(eval(code, scope))  # noqa: S307  # The user's own expressions, in their own notebook.
+            rows.append(eval(code, names))  # noqa: S307  # The user's own expressions, in their own notebook.
         except Exception as error:  # noqa: BLE001  # They may raise anything.
             cause = f"{type(error).__name__}: {error}"
             raise MagicError(f"{MAGIC}: the arguments fail for value {len(rows) + 1:,} of --each: {cause}") from None

@@ -38,7 +38,7 @@ def about_values(built: BuiltWorkflow, varied: Collection[str]) -> Iterator[str]
     read = built.read
     nested = list(read.draft.nested())
     if calls := [line(call.text, 40) for call in nested]:
-        is_same = any(not _names(call.node) & set(varied) for call in nested)
+        is_same = not varied  # Otherwise, they run again for each value.
         yield (
             f"{listed(calls, 3)} ran in the notebook, before the load{', so all requests get the same value' * is_same}"
             ". To include such a call in each request, give it a line of its own"

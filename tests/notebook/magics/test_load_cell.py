@@ -99,6 +99,50 @@ def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
     assert ["the first 3 values of range" in each for each in said] == [False, True]
 
 
+def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
+    run(shell, "import pandas\ntable = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})")
+    for argument, expected in [
+        ("table[each][1]", [2, 4]),
+        ("table.loc[1, each]", [2, 4]),
+        ("table['y'][each['x'] - 1]", [3, 4]),
+    ]:
+        names["seen"].clear()
+
+        error, _ = attempt(shell, f"{COUNTED} 2 --each each=table\npredict({argument})")
+
+        assert (error, names["seen"]) == (None, expected), argument
+
+
+def test_calls_in_arguments_run_for_each_value_and_see_it(shell, names):
+    run(shell, "row = {'x': -1}\ndef current(factor=1): return factor * row['x']\ndef same(x): return x")
+    for cell, expected in [
+        ("predict(current(row['x']))", [1, 4, 9]),
+        ("x = extract(row)\ny = same(current())\npredict((x, y))", [(1, 1), (2, 2), (3, 3)]),
+        ("x = extract(row)\npredict((x, current()))", [(1, 1), (2, 2), (3, 3)]),
+    ]:
+        names["seen"].clear()
+
+        error, shown = attempt(shell, f"{COUNTED} 3 --each row=rows\n{cell}")
+
+        assert (error, names["seen"], names["row"]) == (None, expected, {"x": -1}), cell
+        assert "same value" not in shown
+    assert "same value" in attempt(shell, f"{COUNTED} 1\npredict(current())")[1]
+
+
+@pytest.mark.parametrize("cell", ["predict(n)", "if n >= 0:\n    predict(n)"])
+def test_values_that_take_too_long_to_prepare_are_left_out_unless_they_are_requested(shell, names, monkeypatch, cell):
+    for name, value in {"_LEAST_VALUES": 3, "_ESTIMATE_S": 0, "ARGUMENTS_S": 0, "BUILDS_S": 0}.items():
+        monkeypatch.setattr(load_data, name, value)
+    for options, count, used in [("--rate 100", 3, 3), ("--rate 100", 4, 3), ("--callers 1 --requests 5", 5, 5)]:
+        names["seen"].clear()
+        seconds = "--seconds 0.05" * ("--rate" in options)
+
+        _, shown = attempt(shell, f"%%mpreg_load {options} {seconds} --warm-up 0 --each n=range({count})\n{cell}")
+
+        assert set(names["seen"]) == set(range(used))
+        assert ("Only the first 3 values" in shown) == (used < count)
+
+
 def test_a_draw_or_a_counter_that_gives_all_requests_one_value_is_named(shell, names):
     run(shell, "import itertools, random, numpy\nrng, ids, n = numpy.random.default_rng(0), itertools.count(), 0")
     run(shell, "own, keys = random.Random(0), list(range(9))")
