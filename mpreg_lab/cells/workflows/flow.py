@@ -582,7 +582,7 @@ class Flow:
             self._keep_aliases(statement)
         changes = effects.changes if self.rules.has_only_steps else effects.changes | effects.hidden | effects.compared
         unnamed = self._changed_globals(statement, changes, late)
-        unnamed = unnamed if self.rules.assigns else []
+        unnamed = [name for name in unnamed if self.rules.assigns or self._is_in_later_code(name, statement)]
         if effects.compared:
             unnamed += [name for name in late if not effects.compared.isdisjoint(reach(self._before(name)))]
         seeing = self._seeing(changes, effects.reads.keys() | late, unnamed)

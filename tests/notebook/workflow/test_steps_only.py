@@ -91,6 +91,18 @@ def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
     assert "line 3 may draw random numbers" in execute(notebook, f"{cell}\nmore = np.random.rand(3)")
 
 
+def test_a_generator_that_only_functions_name_continues_from_a_loop_to_a_later_line(notebook):
+    setup = "rng = np.random.default_rng(0)\ndef noise(): return rng.normal()"
+    cell = "out = {}\nfor n in range(3):\n    out[n] = noise()\nmean = np.mean([noise() for _ in range(2)])"
+    expected = in_plain_python(f"{SETUP}\n{setup}", cell)[0]
+    define(notebook, setup)
+
+    execute(notebook, cell)
+
+    run = notebook.user_ns["run"]
+    assert (run["out"], run["mean"]) == (expected["out"], expected["mean"])
+
+
 def test_a_cell_without_steps_has_its_imports_in_the_run(notebook):
     execute(notebook, "from fractions import Fraction\nwhole = 2")
 
