@@ -89,7 +89,7 @@ iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
 is_left_alone = _fact("builtins pathlib")
 """The iterators of the first modules leave the objects of the second packages alone, as `KFold.split` does."""
 
-evaluates_texts = _fact(r"(patsy|formulaic|numexpr)\..*")
+evaluates_texts = _fact(r"(patsy|formulaic|numexpr)\..* numpy\.(.*\.)?bmat")
 """Calls whose texts are code that can name the caller's variables. A formula with `~` counts for any library."""
 
 is_self_contained = _fact(

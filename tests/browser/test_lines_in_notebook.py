@@ -9,11 +9,12 @@ SETUP = """%load_ext mpreg_lab
 import sqlite3
 import numpy as np, pandas as pd
 db = sqlite3.connect(":memory:")
-pd.DataFrame({"shop": [1, 2, 1], "amount": [3, 4, 5]}).to_sql("sales", db, index=False)"""
+pd.DataFrame({"shop": [1, 2, 1], "amount": [3, 4, 5]}).to_sql("sales", db, index=False)
+def by_shop(sales, how): return sales.groupby("shop").amount.agg(how)"""
 PIPELINE = """%%mpreg_workflow --assign
 sales = pd.read_sql("select * from sales", db)
-totals = sales.groupby("shop").amount.sum()
-means = sales.groupby("shop").amount.mean()
+totals = by_shop(sales, "sum")
+means = by_shop(sales, "mean")
 report = pd.DataFrame({"total": totals, "mean": means})
 report.to_sql("report", db)"""
 RESUMED = """%%mpreg_workflow --assign

@@ -24,7 +24,7 @@ NOT_NEEDED = {
     ),
     "four_real_workflows": ("1. A data pipeline", "2. Three models and an ensemble"),
     "measuring": (
-        *("Find the bottleneck", "Add a node", "Kill a node under load", "Turn it into a test"),
+        *("Find the bottleneck", "How many nodes do I need?", "Kill a node under load", "Keep a spare node"),
         *("Inside one run", "Compare with a baseline"),
     ),
 }

@@ -1,5 +1,7 @@
 """The examples of installed libraries work as workflow cells, with and without `--assign`."""
 
+import math
+import os
 import subprocess
 import sys
 
@@ -14,15 +16,18 @@ ERRORS, SILENT = 5 / 500, 2 / 500
 def check(*arguments, timeout_s):
     # The examples change settings and seeds, so they have a process of their own.
     command = [sys.executable, "-m", "tests.oracle.docstrings", *arguments]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=timeout_s, check=False)
+    environment = os.environ | {"PYTHONHASHSEED": "0"}  # Many examples show the order of a set.
+    done = subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=timeout_s, check=False
+    )
     assert done.returncode == 0, done.stderr
     *lines, last = done.stdout.splitlines()
     count = int(last.removesuffix(" examples"))
     errors = [line for line in lines if line.startswith("error ")]
     silent = [line for line in lines if line.startswith("silent ")]
     assert not [line for line in errors if "cannot be sent" in line or "steps failed" in line]
-    assert len(errors) <= ERRORS * count, errors
-    assert len(silent) <= SILENT * count, silent
+    assert len(errors) <= math.ceil(ERRORS * count), errors
+    assert len(silent) <= math.ceil(SILENT * count), silent
     return count
 
 

@@ -122,11 +122,15 @@ class LostChanges:
             return  # The line has made it, as in `list(reversed(rows))`. Reading it changes no variable.
         sources = observed.sources(step, changed.slot)
         yield from self._of_entangled(statements, sources)
-        for holder in self._affected(sources, step, statements[-1].line, changed):
+        affected = self._affected(sources, step, statements[-1].line, changed)
+        has_reader = any(self._viewer(holder, statements).startswith("line") for holder in affected)
+        for holder in affected:
             name = observed.name_of(holder)
             if not name or name in foreseen:
                 continue
             viewer = self._viewer(holder, statements)
+            if has_reader and viewer in _AFTERWARDS and not self._uses.assigns:
+                viewer = ""  # One warning is enough, and that about a line is the more urgent one.
             is_seen_sooner = not viewer or (viewer in _AFTERWARDS and not self._uses.assigns)
             if is_seen_sooner and is_shared and not changed.is_replaced:
                 viewer = "the other items"

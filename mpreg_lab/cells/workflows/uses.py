@@ -105,6 +105,7 @@ class Uses:
         followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
         collected: The steps with the variables in which `for` statements collect results.
         with_files: The groups whose code may use files, each with whether it may change them.
+        placed: The groups that the notebook must not run, because they call functions with resources or nodes.
         is_read_afterwards: Whether the user can read all variables afterwards, in the notebook or in the run.
         ordered_stages: The stages of the loops whose authors have not declared the items independent.
     """
@@ -122,6 +123,7 @@ class Uses:
     with_files: dict[int, bool] = field(default_factory=dict)
     collected: list[str] = field(default_factory=list)
     ordered_stages: set[str] = field(default_factory=set)
+    placed: set[int] = field(default_factory=set)
     is_read_afterwards: bool = False
 
     def may_overtake(self, later: int, earlier: int) -> bool:

@@ -12,6 +12,7 @@ from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import UnserialisableArgumentError, UnserialisableResultError
 from mpreg_lab.types import StepName
+from mpreg_lab.values.packing.code_pickling import SAME_PYTHON
 from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow
 from mpreg_lab.workflow.plan import function_name, map_steps
@@ -93,7 +94,8 @@ class Resumption:
 
 def may_resume(step: StepRecord) -> bool:
     """Whether a step has only failed because it is a step, so that its line may work in another way."""
-    if step.failure is None:
+    # With another Python, no line would work. Running them all in the notebook would hide that.
+    if step.failure is None or SAME_PYTHON in step.failure.message:
         return False
     return step.failure.type_name in (*_UNSENT, _TOO_LONG) or step.failure.message.endswith(REFUSAL)
 

@@ -109,9 +109,11 @@ class WorkflowCell:
         try:
             yield
         except (MpregError, KeyboardInterrupt) as error:
-            is_own = isinstance(error, NotationError) and error.line in self.plain_lines
-            raised = (is_own and error.__cause__) or error
-            raise displayed_as(raised, error_lines(error, self.text, self.lines)) from None
+            lines, cause = error_lines(error, self.text, self.lines), error.__cause__
+            if cause is None or not isinstance(error, NotationError) or error.line not in self.plain_lines:
+                raise displayed_as(error, lines) from None
+            error.__cause__ = error.__context__ = None  # Otherwise, the two errors would refer to each other.
+            raise displayed_as(cause, lines) from None
 
 
 class ReadCell(NamedTuple):

@@ -58,6 +58,7 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         outdated = outdated_inputs(built, cluster)
         noted = record_cell(built)
         if not options.detach:
+            _note_placed_lines(built)
             noted.resumption = Resumption(built.outcome.uses, cell.needed, cell.parts.held)
         say_what_ran_here(built, caches=options.cache or client_of(cluster).caches)
 
@@ -82,6 +83,17 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
             run.cancel()
         raise
     return Submission(built, run, noted, shown or earlier_views, clock)
+
+
+def _note_placed_lines(built: BuiltWorkflow) -> None:
+    """The resources of a function count like the options of its line. With `--assign`, a warning is enough."""
+    cell, uses = built.read.cell, built.outcome.uses
+    placements = cell.options.placements()
+    if cell.options.assign or not placements.places:
+        return
+    for use in uses.statements:
+        if placements.reached([cell.variables[name] for name in use.names & cell.variables.keys()]):
+            uses.placed.add(use.group)
 
 
 def _start(workflow: Workflow, cluster: AnyCluster, built: BuiltWorkflow) -> Run:

@@ -325,6 +325,10 @@ def _set_class_state(kind: type, state: tuple[Any, ...]) -> None:
     note_received(kind)
 
 
+SAME_PYTHON = "Use the same version of Python for the notebook and all nodes"
+"""Is in the message about code of another Python."""
+
+
 def _made_code(
     make: Callable[..., CodeType], args: tuple[Any, ...], name: str, lines: list[str] | None, python: str = PYTHON
 ) -> CodeType:
@@ -336,8 +340,8 @@ def _made_code(
     """
     if python != PYTHON:
         raise FunctionError(
-            f"it contains a function or class of Python {python}, which Python {PYTHON} cannot run. Use the same "
-            "version of Python for the notebook and all nodes, or call the nodes' own functions with plain data"
+            f"it contains a function or class of Python {python}, which Python {PYTHON} cannot run. {SAME_PYTHON}, or "
+            "call the nodes' own functions with plain data"
         )
     if lines is None:
         return make(*args)

@@ -67,6 +67,7 @@ def test_the_calls_are_independent_steps_in_the_graph(notebook):
         assert run["place(0)"] != os.getpid()
 
 
+@pytest.mark.filterwarnings("default:old is old")
 def test_their_prints_and_warnings_appear_in_the_order_of_python(notebook):
     define(notebook, "import warnings\ndef loud(n):\n    print('call', n)\n    return n")
     define(notebook, "def old():\n    warnings.warn('old is old')\n    return 0")
