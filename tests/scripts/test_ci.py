@@ -146,7 +146,7 @@ def run_ci(folder, failing, *arguments):
     ("failing", "parts"),
     [
         ("nothing", []),
-        ("micromamba", ["workflow"]),
+        ("micromamba", ["workflow", "slow"]),
         ("make check", ["check"]),
         ("tests.gate", ["gate"]),
         ("--ignore", ["slow"]),

@@ -121,7 +121,8 @@ class LostChanges:
         if type(given) in ITERATORS and id(given) not in self._uses.addresses:
             return  # The line has made it, as in `list(reversed(rows))`. Reading it changes no variable.
         sources = observed.sources(step, changed.slot)
-        yield from self._of_entangled(statements, sources)
+        entangled = list(self._of_entangled(statements, sources))
+        yield from entangled
         affected = self._affected(sources, step, statements[-1].line, changed)
         has_reader = any(self._viewer(holder, statements).startswith("line") for holder in affected)
         for holder in affected:
@@ -129,7 +130,7 @@ class LostChanges:
             if not name or name in foreseen:
                 continue
             viewer = self._viewer(holder, statements)
-            if has_reader and viewer in _AFTERWARDS and not self._uses.assigns:
+            if (has_reader or entangled) and viewer in _AFTERWARDS and not self._uses.assigns:
                 viewer = ""  # One warning is enough, and that about a line is the more urgent one.
             is_seen_sooner = not viewer or (viewer in _AFTERWARDS and not self._uses.assigns)
             if is_seen_sooner and is_shared and not changed.is_replaced:

@@ -25,6 +25,8 @@ from mpreg_lab.system.processes import start_time_s
 from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports, version_of
 
 _IMPORT_S = 20.0
+_ANSWER_S = 5.0
+"""A node whose step holds the GIL cannot answer. If all others are restarting, no step could start meanwhile."""
 _QUICKEST_INSTALLATION_S = 0.01
 """The folders are read at most once in this time.
 
@@ -78,7 +80,9 @@ class LibraryVersions:
         of_nodes: list[dict[str, str]] = []
         awake = [handle for handle in self._launcher.alive if not handle.paused]
         if self._installed:
-            await self._launcher.on_each({handle: self._ask(handle, of_nodes) for handle in awake})
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_ANSWER_S):
+                    await self._launcher.on_each({handle: self._ask(handle, of_nodes) for handle in awake})
         for name in self._installed:
             if text := await self._difference(name, of_nodes):
                 user_line().warn(f"{text}. Results may differ. To use one version everywhere, restart Python")

@@ -70,19 +70,23 @@ LOST = [
     ("a, w = twins()\nn = hide(w.item)\nm = str(a)", "", "line 3 has changed a copy of 'w', which shares objects"),
     ("n = cells.t.apply(hide)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
     ("n = hide_first(cells.t)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
+    ("a = load()\nn = hide(a)", "", "line 3 has changed a copy of 'a', so the run"),
+    ("a = load()\nm = count(a)\nn = hide(a)", "", "line 4 has changed a copy of 'a', so the run"),
+    (
+        "t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e)\nm = str(t)",
+        "",
+        "line 4 has changed a copy of 'e', so the run",
+    ),
 ]
 UNSEEN = [
     ("a = load()\nw = {'x': a}\nn = count(a)\ne, a = a, 0\ne.append(1)\nm = str(w)", ""),
     ("a, e = evens([load(), 0, load()])\ne.append(2)\nn = count(a)", "--assign"),
     ("a, e = pair()\nn = count(a)\nm = str(e)", "--assign"),
     ("n = masked.filled()\nm = repr(masked)", "--assign"),
-    ("a = load()\nn = hide(a)", ""),
-    ("a = load()\nm = count(a)\nn = hide(a)", ""),
     ("n = hide(load())", "--assign"),
     ("a = load()\na = hide(a)", "--assign"),
     ("a = load()\na.append(1)\nn = count(a)", "--assign"),
     ("ns = [hide([k]) for k in range(3)]", "--assign"),
-    ("t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e)\nm = str(t)", ""),
 ]
 
 
