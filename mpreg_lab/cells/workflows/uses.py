@@ -52,6 +52,7 @@ class Use:
         can_repeat: Whether `POLICY` allows a second run of it.
         needs_step: Whether the notebook cannot run it, as with options or a function that only the cluster has.
         may_hide_change: Whether it may change an input in a way that the cell does not follow.
+        has_local_items: Whether it is a fan-out whose code makes values that cannot be sent.
         is_assignment: Whether it only assigns variables.
         accumulates: See the function.
         only_inserts: See `shared_places.only_inserts`.
@@ -83,6 +84,7 @@ class Use:
     can_repeat: bool
     needs_step: bool
     may_hide_change: bool
+    has_local_items: bool
     is_assignment: bool
     accumulates: bool
     only_inserts: bool
@@ -284,6 +286,7 @@ def uses_of(
             can_repeat=all(POLICY[effect].can_repeat for effect in _effects_of(statement)),
             needs_step=_needs_step(statement, flow),
             may_hide_change=_may_hide_change(statement, namespace),
+            has_local_items=statement.written.is_fan_out and bool(statement.effects.local),
             is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
             accumulates=accumulates(statement),
             only_inserts=only_inserts(statement),

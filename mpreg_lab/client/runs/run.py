@@ -204,6 +204,8 @@ class Run(SavedRun):
         """Waits until the run is in the store, at most for so many seconds. None: it is not saved."""
         self.produced: Mapping[int, Payload | RemoteResult] = {}
         """The results by the key of the step, as far as they are in this process and a store needs them."""
+        self._complete_results: set[str] = set()
+        """The names whose results are known to contain no placeholder."""
         self._origins = Origins()
         self._exceptions = RunErrors()
         self._arrived = RunResults()
@@ -239,7 +241,7 @@ class Run(SavedRun):
         found = {name: self.constants[name] for name in self._returned_by_cell if name in self.constants}
         for name in filter(self._is_there, self._returned):
             value = self._arrived.hand_out(name, self._item(name))
-            if type(value) is not Missing and stayed_in(value) is None:
+            if self.record.cell is None or (type(value) is not Missing and stayed_in(value) is None):
                 found.setdefault(name, value)
         return by_name(found)
 
@@ -358,6 +360,9 @@ class Run(SavedRun):
 
     def _without_placeholder(self, name: object, value: Any) -> Any:
         """Return a result. Raise the reason if the step of a cell has no value for its variable."""
+        # A loop may look up a long list for each of its items, so that is searched only once.
+        if self.record.cell is None or (isinstance(name, str) and name in self._complete_results):
+            return value
         if (stayed := stayed_in(value)) is not None:
             raise UnserialisableResultError(
                 f"{name!r} has stayed on its node, because this {stayed.kind} cannot be sent. Assign what you need "
@@ -366,7 +371,11 @@ class Run(SavedRun):
             )
         if type(value) is Missing and not value.kind:
             raise UnknownStepError(f"{name!r} has no value: its cell has not assigned it, or has deleted it")
-        return value.restored() if type(value) is Missing else value
+        if type(value) is Missing:
+            return value.restored()
+        if self.done and isinstance(name, str):
+            self._complete_results.add(name)
+        return value
 
     def _stored(self, name: str | tuple[Any, ...]) -> Any:
         """Like `run[name]`, but with the placeholders of a cell's steps."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
 
 from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
@@ -130,23 +129,19 @@ def with_stand_ins(workflow: Workflow, uses: Uses) -> Workflow | None:
 
 def _left_for_later_cells(run: Run, uses: Uses) -> list[str]:
     """Return the variables that have stayed on their nodes although no line has used them, as a lone reader does."""
-    outputs = [output for use in uses.unread_assignments() for output in use.outputs.items()]
-    return [name for name, step in outputs if _is_block(run, step) and stayed_in(_first_small_results(run, step))]
-
-
-def _first_small_results(run: Run, name: str) -> list[object]:
-    """Return the results of a step or fan-out, up to the first that is not None."""
-    found: list[object] = []
-    for step in run.record.members(StepName(name)):
-        # Only what has arrived anyway. Loading a large result would slow down all cells.
-        payload = run._arrived.payloads.get(step)
-        if payload is None or not (payload.is_loaded or payload.size_bytes < _PLACEHOLDER_BYTES):
-            break
-        with suppress(Exception):  # Loading a result runs code of its classes. Reading it reports that.
-            found.append(payload.value())
-        if not found or found[-1] is not None:
-            break
+    found = []
+    for use in uses.unread_assignments():
+        for name, step in use.outputs.items():
+            # Fetching each result would slow down all cells.
+            is_suspect = use.has_local_items or (_is_block(run, step) and _has_arrived_small(run, step))
+            if is_suspect and _has_stayed(run, step):
+                found.append(name)
     return found
+
+
+def _has_arrived_small(run: Run, step: str) -> bool:
+    payload = run._arrived.payloads.get(StepName(step))
+    return payload is not None and (payload.is_loaded or payload.size_bytes < _PLACEHOLDER_BYTES)
 
 
 def _is_block(run: Run, step: str) -> bool:

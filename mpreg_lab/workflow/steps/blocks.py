@@ -133,9 +133,8 @@ def _output(names: Mapping[str, Any], name: str) -> Any:
 
 
 def stayed_in(result: object) -> Missing | None:
-    """Return the placeholder for a value that has stayed on its node, if a result or its first item is one."""
-    # The items of a fan-out are alike, except that a search finds nothing for some.
-    items = islice((each for each in result if each is not None), 1) if type(result) is list else [result]
+    """Return the placeholder for a value that has stayed on its node, if a result or one of its items is one."""
+    items = result.values() if type(result) is dict else result if type(result) is list else [result]
     return next((each for each in items if type(each) is Missing and each.kind and each.opened is None), None)
 
 

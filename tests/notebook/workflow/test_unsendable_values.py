@@ -156,6 +156,10 @@ def test_no_placeholder_is_returned_as_a_value(notebook):
         execute(notebook, "hits = [re.search('[0-9]+', text) for text in texts]\nhit = re.search('b', 'ab')", flags)
         found = variables_of(notebook, flags)
         assert [each and each[0] for each in (*found["hits"], found["hit"])] == ["1", None, "22", "b"]
+        mixed = "mixed = [re.search('2+', text) or text for text in texts]"
+        execute(notebook, f"{mixed}\nby_text = {{text: re.search('2+', text) for text in texts}}", flags)
+        found = variables_of(notebook, flags)
+        assert (found["mixed"][:2], found["mixed"][2][0], found["by_text"]["c22"][0]) == (["a1", "b"], "22", "22")
 
 
 def test_an_open_file_is_read_from_where_it_stands(notebook):
