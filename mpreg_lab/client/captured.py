@@ -19,7 +19,7 @@ class Captured(CallerContext):
     Comparing a model among the variables of a function takes longer than most of its calls.
 
     Attributes:
-        thread_limits: Those of the thread that has created it. OpenMP has a limit for each thread.
+        thread_limits: The limits of thread pools in the thread that has created it. OpenMP has a limit for each thread.
     """
 
     __slots__ = ("_objects", "_refreshed", "thread_limits")

@@ -22,7 +22,7 @@ def connection_lost(record: RunRecord, why: str, *, is_stale: bool = False) -> C
         is_stale: See `in_doubt`.
     """
     steps = in_doubt(record, is_stale=is_stale)
-    sent = in_doubt(record) or steps  # Those that were known to be under way.
+    sent = in_doubt(record) or steps  # The steps that were known to be under way.
     error = ConnectionLostError(why + in_doubt_sentence(steps), step=sent[0] if len(sent) == 1 else None)
     vars(error)[_WHY] = why
     return error

@@ -292,7 +292,8 @@ class _Row:
 
     Attributes:
         first_s: When its first attempt was sent. Without a retry, when it was ready.
-        started_s, ended_s: Those of its last attempt, with copies and checks. One that has not ended lasts to the end.
+        started_s, ended_s: The times of its last attempt, with copies and checks.
+            An attempt that has not ended lasts to the end.
     """
 
     __slots__ = ("back_s", "ended_s", "first_s", "key", "retries", "started_s", "there_s", "times")

@@ -82,7 +82,7 @@ from .views import views_of
 MAX_FAN_OUT = MAX_STEPS
 """The maximum number of steps of a fan-out. An infinite iterable causes an error instead of an endless loop."""
 MOST_ITEMS = 50 * MAX_STEPS
-"""The same for a comprehension that a cell makes one step instead."""
+"""The maximum number of items that the notebook reads for a comprehension which then becomes one step."""
 
 _BUILT_INTO_NODES = ("echo", "echos")
 _ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")

@@ -21,9 +21,9 @@ class Progress(NamedTuple):
     """How far a run has come, by the groups of its statements.
 
     Attributes:
-        done: Those whose steps have all succeeded.
-        started: Those that have run some of their code.
-        unsent: Those with a value that cannot be sent.
+        done: The groups whose steps have all succeeded.
+        started: The groups that have run some of their code.
+        unsent: The groups with a value that cannot be sent.
         too_long: The fan-outs with too many items.
     """
 
@@ -42,7 +42,7 @@ class Rest(NamedTuple):
         in_notebook: The statements up to the last one with a value that cannot be sent.
         on_nodes: The statements after it.
         lines: All lines of these two.
-        whole_lines: Those of the comprehensions that must be one step.
+        whole_lines: The lines of the comprehensions that must be one step.
         has_last: Whether the last statement of the cell is among them.
         groups: The groups of the statements that are left.
     """

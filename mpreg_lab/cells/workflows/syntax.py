@@ -339,7 +339,7 @@ class Line:
         inner_steps: How many expressions with results its arguments contain.
         whole: The line that takes the place of a fan-out with too many items, which it finds in `ITEMS`.
         local_calls: The calls of named functions inside arguments, which run in the notebook.
-        whole_arguments: Those that are a whole argument of a single step, so that a reference could take their place.
+        whole_arguments: The calls that are a whole argument of a single step, so that a reference can replace them.
     """
 
     statement: ast.Assign | ast.Expr

@@ -42,7 +42,7 @@ class PathTests(NamedTuple):
     Attributes:
         may_begin_logs: Whether the code appends, and removes nothing.
         beyond_headers: If so, the functions and lines of the tests that may decide more than how a file is begun.
-        before_resets: Those of the tests after which it may empty a folder that exists, or move it away.
+        before_resets: The functions and lines of the tests after which it may empty or move an existing folder.
         tries_to_create: Whether it may learn of such a folder from a `FileExistsError`, without a test.
     """
 
