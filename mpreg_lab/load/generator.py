@@ -156,9 +156,15 @@ class LoadTest:
         if late := texts[len(playing._errors) :]:
             self._unapplied = f"The test ended before these faults were due: {listed(late, 3)}."
         errors = [f"{text} ({line(error, 200)})" for text, error in zip(texts, playing._errors, strict=False) if error]
-        if errors and self.error is None:
-            self._status, self._ending = RunStatus.FAILED, f"A planned fault could not happen: {listed(errors, 2)}."
+        if not errors:
+            return
+        sentence = f"A planned fault could not happen: {listed(errors, 2)}."
+        if self.error is None:
+            self._status, self._ending = RunStatus.FAILED, sentence
             self.error = LoadTestError(f"a planned fault of the load test could not happen: {listed(errors, 2)}")
+        elif sentence not in self._ending:
+            self._ending += f" {sentence}"
+            self.error.add_note(sentence)
 
     def measurement(self) -> Measurement:
         """Return the figures so far."""

@@ -226,9 +226,13 @@ def test_functions_and_settings_are_captured_once(monkeypatch, warm_up):
             assert 0 < len(compared) < 10
 
 
-def test_a_fault_that_cannot_happen_fails_the_test(cluster):
+@pytest.mark.parametrize("values", [1, 5], ids=["the data ends before the level", "the level has requests"])
+def test_a_fault_that_cannot_happen_fails_the_test(cluster, values):
     def args(number):
-        return (number,) if not any(each.error for each in cluster.faults.log) else next(iter(()))
+        if number < values:
+            return (number,)
+        until(lambda: any(each.error for each in cluster.faults.log))
+        raise StopIteration
 
     with pytest.raises(LoadTestError, match="could not happen: node-1 paused at 0 s") as raised:
         load_test(cluster, "echo", args=args, faults=[(0, Pause("node-1"))], **ENDLESS)
