@@ -19,6 +19,7 @@ from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, fingerprint
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.sharing import figure_of
+from mpreg_lab.values.comparing.walk import walk
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -88,19 +89,21 @@ def watch_objects(objects: dict[str, Any], run: RunId) -> Callable[[], list[str]
 def _states_of_parts(value: Any) -> list[object]:
     """Describe an object that has no fingerprint. The garbage collector lists its parts without running its code."""
     states: list[object] = []
-    seen: set[int] = set()
-    todo = [value]
-    for part in todo:
-        if id(part) in seen or issubclass(type(part), _NOT_OBJECTS):
-            continue
-        if type(part) in CONSTANTS or type(part).__name__ == "ndarray":
-            states.append(fingerprint(part).digest)
-            continue
-        seen.add(id(part))
-        _attributes_of(part)  # Its dict may only appear when it is first asked for.
-        inner = gc.get_referents(part)
-        states.append((type(part), len(inner)))
-        todo += inner
+
+    def describe_level(level: list[Any]) -> list[Any]:
+        below = []
+        for each in level:
+            if type(each).__name__ == "ndarray":
+                states.append(fingerprint(each).digest)
+                continue
+            _attributes_of(each)  # Its dict may only appear when it is first asked for.
+            parts = gc.get_referents(each)
+            states.append((type(each), [type(part) in CONSTANTS and fingerprint(part).digest for part in parts]))
+            below += parts
+        return below
+
+    for _ in walk([value], lambda kind: kind not in CONSTANTS and not issubclass(kind, _NOT_OBJECTS), describe_level):
+        pass
     return states
 
 

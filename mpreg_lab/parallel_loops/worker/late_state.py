@@ -18,6 +18,7 @@ from typing import Any
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.values.comparing.walk import walk
 from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -105,31 +106,26 @@ def _missing_imports(check: ChangeCheck) -> dict[str, set[str]]:
     return {name: taken for name, taken in found.items() if name not in sys.modules and not is_library(name)}
 
 
-def _has_generator(level: list[Any]) -> bool:
+def _has_generator(values: list[Any]) -> bool:
     """Search containers and the user's objects. The model of a library often keeps a generator that it does not use."""
-    seen = set(map(id, library_generators().values()))
-    while level:
-        kinds = set(map(type, level))
-        generators = {kind for kind in kinds if hasattr(kind, "bit_generator") or is_generator_class(kind)}
-        wanted = generators | set(filter(_is_searched, kinds))
-        new = {id(each): each for each in level if type(each) in wanted and id(each) not in seen}
-        if not generators.isdisjoint(map(type, new.values())):
-            return True
-        seen.update(new)
-        level = gc.get_referents(*new.values())
-    return False
+    closed = set(map(id, library_generators().values()))
+    levels = walk(values, lambda kind: _is_generator(kind) or _is_searched(kind), _searched_parts, closed)
+    return any(any(map(_is_generator, set(map(type, level)))) for level in levels)
 
 
-def _changeable_in(level: list[Any]) -> Iterable[Any]:
+def _changeable_in(values: list[Any]) -> Iterable[Any]:
     """Return the objects in some values for which it matters whether code has them or a copy."""
-    seen: dict[int, Any] = {}
-    while level:
-        wanted = {kind for kind in set(map(type, level)) if _can_change(kind) or issubclass(kind, tuple)}
-        new = {id(each): each for each in level if type(each) in wanted and id(each) not in seen}
-        seen |= new
-        searched = set(filter(_is_searched, wanted))
-        level = gc.get_referents(*(each for each in new.values() if type(each) in searched))
-    return [each for each in seen.values() if not isinstance(each, tuple)]
+    levels = walk(values, lambda kind: _can_change(kind) or issubclass(kind, tuple), _searched_parts)
+    return [each for level in levels for each in level if not isinstance(each, tuple)]
+
+
+def _searched_parts(level: list[Any]) -> list[Any]:
+    searched = set(filter(_is_searched, set(map(type, level))))
+    return gc.get_referents(*(each for each in level if type(each) in searched))
+
+
+def _is_generator(kind: type) -> bool:
+    return hasattr(kind, "bit_generator") or is_generator_class(kind)
 
 
 def _can_change(kind: Any) -> bool:

@@ -32,6 +32,7 @@ from .object_parts import (
     values_in_view,
 )
 from .snapshots import CONTAINERS, LEAVES, LONG, addresses_of
+from .walk import walk
 
 _MOST_OBJECTS = 50_000
 """A search ends after so many objects. It goes level by level, so it has seen the outer ones by then."""
@@ -99,24 +100,25 @@ def all_changing_parts(value: Any, closed: Collection[int] = ()) -> set[int]:
         closed: The addresses of the objects to leave out, with their parts.
     """
     found: set[int] = set()
-    level = [value]
     with without_collections():
-        while level:
-            kinds = set(map(type, level))
-            changing = set(filter(_has_state, kinds))
-            entered = changing | {kind for kind in kinds if issubclass(kind, (tuple, frozenset, *VIEWS, *ITERATORS))}
-            level = list(compress(level, map(entered.__contains__, map(type, level))))
-            if changing:  # Only these can form a cycle.
-                new = dict(zip(addresses_of(tuple(level)), level, strict=True))
-                for address in (new.keys() & found) | (new.keys() & closed):
-                    del new[address]
-                level = list(new.values())
-                found.update(compress(new, map(changing.__contains__, map(type, level))))
-            plain = compress(level, map(CONTAINERS.__contains__, map(type, level)))
-            others = [] if entered <= CONTAINERS else [each for each in level if type(each) not in CONTAINERS]
-            level = gc.get_referents(*plain)
-            level += [part for each in others for _, part in _searched_parts(each, with_cells=True, most=None)]
+        for level in walk([value], _may_lead_to_state, _parts_of_level, closed):
+            changing = set(filter(_has_state, set(map(type, level))))
+            found.update(compress(addresses_of(tuple(level)), map(changing.__contains__, map(type, level))))
     return found
+
+
+def _may_lead_to_state(kind: type) -> bool:
+    return _has_state(kind) or issubclass(kind, (tuple, frozenset, *VIEWS, *ITERATORS))
+
+
+def _parts_of_level(level: list[Any]) -> list[Any]:
+    if CONTAINERS.issuperset(map(type, level)):
+        parts = gc.get_referents(*level)
+        return [] if _are_constant_rows(parts) else parts  # Looking for repeats among them would double the time.
+    parts = gc.get_referents(*[each for each in level if type(each) in CONTAINERS])
+    for other in [each for each in level if type(each) not in CONTAINERS]:
+        parts += [part for _, part in _searched_parts(other, with_cells=True, most=None)]
+    return parts
 
 
 def _are_constant_rows(items: list[Any]) -> bool:

@@ -15,6 +15,7 @@ from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.values.comparing.object_parts import all_parts_of, has_cells
 from mpreg_lab.values.comparing.snapshots import LEAVES, addresses_of, plain_data
+from mpreg_lab.values.comparing.walk import walk
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 _CODE = (type, ModuleType, BuiltinFunctionType, CodeType, Enum)
@@ -40,21 +41,18 @@ class Reach:
         self.functions: list[FunctionType] = []
         self.identities: set[int] = set()
         self.is_lazy = False
-        seen: dict[int, Any] = {}
-        level = list(values)
-        for kind in [value for value in level if isinstance(value, type) and not is_library(module_of(value))]:
+        roots = list(values)
+        for kind in [value for value in roots if isinstance(value, type) and not is_library(module_of(value))]:
             self.addresses.add(id(kind))
-            level += [part for name, part in vars(kind).copy().items() if is_deep and not name.startswith("__")]
-        while level:
-            following: list[Any] = []
-            for value in level:
-                if type(value) in ProxyTypes:  # Even `isinstance` raises if its object is gone.
-                    continue
-                if type(value) in LEAVES or id(value) in seen or isinstance(value, _CODE):
-                    continue
-                seen[id(value)] = value
-                following += self._visit(value, is_deep=is_deep)
-            level = following
+            roots += [part for name, part in vars(kind).copy().items() if is_deep and not name.startswith("__")]
+
+        def visit_level(level: list[Any]) -> list[Any]:
+            data = [value for value in level if not isinstance(value, _CODE)]
+            return [part for value in data for part in self._visit(value, is_deep=is_deep)]
+
+        # Even `isinstance` raises for a proxy whose object is gone.
+        for _ in walk(roots, lambda kind: kind not in LEAVES and kind not in ProxyTypes, visit_level):
+            pass
 
     def _visit(self, value: Any, *, is_deep: bool) -> list[Any]:
         kind = type(value)
