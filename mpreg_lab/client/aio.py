@@ -116,6 +116,8 @@ class AsyncClient:
         self._sent_libraries: set[str] = set()
         self._libraries = LibraryCheck(partial(getattr, self._address, "nodes"))
         self._placements = Placements()
+        self._call_directly: Callable[[Step, bool], SingleCall | None] | None = None
+        """Makes a call of an MPREG server, given whether its caller waits. It returns None for any other call."""
 
     @classmethod
     def over(
@@ -289,6 +291,9 @@ class AsyncClient:
         if objects is None or objects:
             return None
         self.check_room()
+        if self._call_directly is not None and (direct := self._call_directly(step, waits)) is not None:
+            started.append(direct)
+            return direct
         context = context or CallerContext()
         if is_over_socket:
             return self._send_call(step, started, context, waits=waits, is_trusted=peer.connection.trusted)

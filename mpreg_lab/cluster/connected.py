@@ -18,9 +18,11 @@ from mpreg_lab.errors import ClusterError, ClusterStoppedError, FunctionError, M
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import Member, is_mpreg_server
 from mpreg_lab.support.loop_thread import LoopThread
+from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, Resource, Secret
 from mpreg_lab.view.cluster_status import ClusterStatus
+from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.steps.names import normal_name
 
 from .base_cluster import BaseCluster
@@ -35,6 +37,7 @@ class ConnectedCluster(BaseCluster):
         url, token, tls: See Client.
         name: An earlier connection of this name is closed, if this one succeeds.
         gateway: A cluster of this process at that address, which leads to MPREG servers. It is stopped with this one.
+        call_directly: Starts a call of such a server without a run, if it can. It is told whether the caller waits.
 
     Raises:
         ConnectError: If the node does not answer, or the token is wrong.
@@ -51,6 +54,7 @@ class ConnectedCluster(BaseCluster):
         token: Secret | None = None,
         tls: TlsLike | None = None,
         gateway: BaseCluster | None = None,
+        call_directly: Callable[[Step, bool], SingleCall | None] | None = None,
     ) -> None:
         self._registry = GuestFunctions()
         self._aio = AsyncClient(url, token=token, tls=tls)
@@ -58,6 +62,7 @@ class ConnectedCluster(BaseCluster):
         self._aio._functions = self._registry
         self._aio._placements = self._registry.placements
         self._gateway = gateway
+        self._aio._call_directly = call_directly
         with ExitStack() as cleanup:
             loop = LoopThread(f"mpreg-{name}")
             cleanup.callback(loop.stop)

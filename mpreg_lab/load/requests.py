@@ -287,7 +287,8 @@ class Request:
             times = ledger.step(call.step.name, function_name(call.step), (), self._demands).on(call.node)
             answer = call.answer
             if not isinstance(answer, CallReturned | CallFailed):  # It had its node until it was given up.
-                ledger.add_call(times, took_s, left_s, parts, 0.0, took_s, 0.0)
+                waited_s = min(call.waited_s, took_s)
+                ledger.add_call(times, took_s, left_s, parts, waited_s, took_s - waited_s, 0.0)
                 return
             ran_s = answer.ran_s or 0.0
             cpu_s = ran_s if ran_s < MEASURED_S else (answer.usage and answer.usage.cpu_s) or 0.0

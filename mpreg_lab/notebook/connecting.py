@@ -20,10 +20,13 @@ from mpreg_lab.errors import ClusterSpecError, ConnectError, MagicError
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.auth import LOOPBACK, WRONG_TOKEN, token_for
+from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import CA_ARGUMENT, Tls
 from mpreg_lab.transport.tokens import trimmed
 from mpreg_lab.types import Secret
+from mpreg_lab.values.copies.copying import copied_arguments
 from mpreg_lab.values.unpickling import PYTHON
+from mpreg_lab.workflow.model import Step
 
 TOKEN_SOURCES = "--ask-token, --token-file FILE, or the environment variable MPREG_TOKEN"
 NOT_IN_CELL = f"Never write a token in a cell, which is saved with the notebook. Use {TOKEN_SOURCES}"
@@ -37,6 +40,15 @@ class _Gateway(LocalCluster):
 
     As a class of its own, it is not among the running clusters.
     """
+
+    def call_directly(self, step: Step, waits: bool) -> SingleCall | None:
+        """Start a call of a function that only MPREG servers have. Return None for any other."""
+        for node in self._launcher.nodes_here:
+            if node.mpreg.direct.can_make(step):
+                if not waits:  # The caller can change them before they are sent.
+                    step = Step(step.name, step.function, *copied_arguments(step.args, step.kwargs))
+                return node.mpreg.direct.start(step, self._loop.call_soon)
+        return None
 
 
 def connect(
@@ -178,6 +190,8 @@ def _through_gateway(url: str, name: str, cluster_id: str | None, tls: Tls | Non
                 "To become one, add --cluster-id with the cluster_id of its settings"
             ) from None
         token = gateway._token_file.token
-        connected = ConnectedCluster(gateway.url, name=name, token=token, gateway=gateway)
+        connected = ConnectedCluster(
+            gateway.url, name=name, token=token, gateway=gateway, call_directly=gateway.call_directly
+        )
         cleanup.pop_all()
     return connected

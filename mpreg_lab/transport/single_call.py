@@ -28,6 +28,7 @@ class SingleCall:
         node: The node that executes it, as soon as it is known.
         sent: Whether the node received it in a message.
         lends_slot: Whether the function has released its slot while it waits for other steps.
+        waited_s: How long it has waited for a slot of an MPREG server. Infinite while it waits.
         has_ended: Whether there is an answer.
         answer: See Answer.
     """
@@ -38,6 +39,7 @@ class SingleCall:
         self.node: NodeName | None = None
         self.sent = False
         self.lends_slot = False
+        self.waited_s = 0.0
         self.has_ended = False
         self.answer: Answer = None
         self._cancel = cancel

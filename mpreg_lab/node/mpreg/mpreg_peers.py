@@ -6,42 +6,29 @@ Servers since January 2026 use another protocol, and are connected by `mpreg_ser
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextvars import ContextVar
+from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.errors import (
     ClusterError,
     ConnectError,
-    ConnectionLostError,
     MpregError,
-    NodeLostError,
     StepTimeoutError,
     UnknownFunctionError,
-    UnserialisableArgumentError,
-    UnserialisableResultError,
-    WorkflowError,
 )
 from mpreg_lab.node.background import Background
 from mpreg_lab.node.execution.calls import NodeCalls, Report
-from mpreg_lab.node.execution.dispatcher import Dispatcher
-from mpreg_lab.node.execution.executor import Executor
 from mpreg_lab.node.execution.jobs import Job
-from mpreg_lab.node.functions import Function
 from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.node.router import Router
-from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
-    Call,
     Calls,
     CancelCalls,
     FunctionInfo,
     Member,
     Message,
-    Outcome,
     RunDone,
     Submit,
 )
@@ -62,16 +49,15 @@ from mpreg_lab.protocol.mpreg import (
     plain,
 )
 from mpreg_lab.protocol.mpreg_2026 import cluster_answer
-from mpreg_lab.step_context import current_step
 from mpreg_lab.transport.base import OPEN_TIMEOUT_S
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.scheduling.failures import retry_advice
-from mpreg_lab.workflow.steps.names import known_name
 
-from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, Address, MpregServer, MpregServers, unique
+from .direct_calls import DirectCalls
+from .mpreg_calls import CallNode, MpregCalls
+from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, Address, MpregServer, MpregServers, OnSent, unique
 
 SIGHTINGS_S = 10.0
 """The interval between reports about the known nodes. MPREG nodes remove a node after 30 s without a report."""
@@ -108,6 +94,7 @@ class MpregPeers:
         self._lost = lost
         self._known: dict[str, MpregNode] = {}
         self._available: dict[NodeName, MpregCalls] = {}
+        self.direct = DirectCalls(router, self._available)
         self._servers = servers
         if servers is not None:
             servers.add_node(self)
@@ -274,6 +261,7 @@ class MpregPeers:
 
     def kill(self) -> None:
         """Cancel all calls and all attempts to connect."""
+        self.direct.stop()
         if self._servers is not None:
             self._servers.remove_node(self)
         for calling in self._available.values():
@@ -417,7 +405,7 @@ class MpregPeers:
     def _make_available(self, known: MpregNode, sets: Iterable[tuple[Resource, ...]]) -> None:
         assert known.link is not None
         for resources in sets:
-            self._add_member(known.member(resources), partial(_call, known.link))
+            self._add_member(known.member(resources), partial(_call, known.link, asyncio.Semaphore(_SLOTS)))
 
     def _make_unavailable(self, known: MpregNode) -> None:
         known.link = None
@@ -533,15 +521,21 @@ def offers_of(member: Member) -> Sequence[tuple[tuple[FunctionName, ...], tuple[
 ANSWER_S = 60.0
 """The timeout of calls to nodes of July 2025, which send no reply if a function raises an exception."""
 
-CallNode = Callable[[FunctionName, tuple[Any, ...], dict[str, Any]], Awaitable[Any]]
-"""Calls a function of an MPREG node with positional and keyword arguments."""
 
-
-async def _call(link: Peer, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+async def _call(
+    link: Peer,
+    slots: asyncio.Semaphore,
+    function: FunctionName,
+    args: tuple[Any, ...],
+    kwargs: dict[str, Any],
+    on_sent: OnSent,
+) -> Any:
     """Call a function of a node of July 2025."""
     request = InternalRpc(command=function, args=plain(args), kwargs=plain(kwargs), u=unique())
     try:
-        async with asyncio.timeout(ANSWER_S):
+        async with slots, asyncio.timeout(ANSWER_S):
+            if on_sent is not None and not link.closed:
+                on_sent()
             answer = (await link.request(request)).answer
     except TimeoutError:
         raise StepTimeoutError(
@@ -552,63 +546,3 @@ async def _call(link: Peer, function: FunctionName, args: tuple[Any, ...], kwarg
     if error is not None:
         raise error
     return answer
-
-
-_calling: ContextVar[MpregCalls] = ContextVar("mpreg_calling")
-
-
-async def _call_server(function: FunctionName, /, *args: Any, **kwargs: Any) -> Any:
-    """Not a method, because the checks of a step read all that its function refers to: here, the whole node."""
-    return await _calling.get().call(function, args, kwargs)
-
-
-class MpregCalls:
-    """Calls functions of an MPREG node like async functions of this one.
-
-    Attributes:
-        member: The member that represents the node.
-    """
-
-    def __init__(self, member: Member, call: CallNode) -> None:
-        self.member = member
-        self._call_node = call
-        self._lock = StateLock()
-        self.reports: dict[RunId, Report] = {}
-        """Receives the outcomes of the calls of each run."""
-        dispatcher = Dispatcher(WorkerThreads(), self._lock)
-        self.executor = Executor(
-            self._find, 0, self._report, node=member.name, share_values=True, dispatcher=dispatcher
-        )
-        self.executor.caller.seed_error = self._seed_error
-        self.executor.caller.variables = ((_calling, self),)
-
-    def _seed_error(self, call: Call) -> WorkflowError:
-        return WorkflowError(
-            f"step {call.step!r} has a seed, but {call.function!r} runs on the MPREG server {self.member.name}, which "
-            "cannot be seeded. Remove seed=, and pass a seed to the function as an argument",
-            step=call.step,
-        )
-
-    def _find(self, name: str) -> tuple[Function, bool]:
-        """Return a coroutine function that calls the function of this name."""
-        offered = known_name(name, [info.name for info in self.member.functions]) if not name.isascii() else name
-        return partial(_call_server, FunctionName(offered)), True
-
-    def _report(self, run: RunId, outcomes: list[Outcome]) -> None:
-        self._lock.send(partial(self.reports[run], outcomes))
-        if not self.executor.unfinished:
-            self.reports.clear()
-
-    async def call(self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
-        """Call a function of the node for the current step."""
-        step = current_step().step
-        try:
-            return await self._call_node(function, args, kwargs)
-        except UnserialisableResultError as exc:
-            why = f"step {step!r}: an argument cannot be sent to {self.member.name}: {exc}"
-            raise UnserialisableArgumentError(why, step=step) from None
-        except ConnectionLostError as exc:
-            raise NodeLostError(
-                f"step {step!r} may or may not have run: {exc}. {retry_advice()}",
-                step=step,
-            ) from None

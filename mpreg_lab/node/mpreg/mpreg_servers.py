@@ -64,6 +64,9 @@ _RECENT_S = 1.0
 _KEEP_ALIVE_S = 8.0
 """Servers close a connection after 60 s without a frame, and firewalls earlier. Two without a reply test the link."""
 
+OnSent = Callable[[], object] | None
+"""Called when a call has its slot and is sent. From then on, the function may run."""
+
 
 class Address(NamedTuple):
     """Where to connect, and which certificates to trust there."""
@@ -263,7 +266,9 @@ class MpregServer:
         """The number of calls that the server has not answered, including cancelled ones."""
         return sum(connection.busy for connection in self._connections)
 
-    async def call(self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def call(
+        self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any], on_sent: OnSent = None
+    ) -> Any:
         """Execute a step. There is no time limit, because a sync function blocks the whole server.
 
         Raises:
@@ -275,18 +280,22 @@ class MpregServer:
         if self._calls >= self.slots and (self._sizing is None or self._sizing.done()):
             self._sizing = asyncio.ensure_future(self._size_slots())
         try:
-            return await self.request(function, args, kwargs)
+            return await self.request(function, args, kwargs, on_sent)
         finally:
             self._calls -= 1
             self._running[function] -= 1
             self.ended += 1
             self._servers.on_change()
 
-    async def request(self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def request(
+        self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any], on_sent: OnSent = None
+    ) -> Any:
         """Call a function that is not a step. Raises the same exceptions as `call`."""
         async with self._slots:
             connection = await self._connect()
             self._servers.on_change()
+            if on_sent is not None:
+                on_sent()
             sent_s = runtime.monotonic()
             if function not in self._quick:
                 self._replied_s = -math.inf
