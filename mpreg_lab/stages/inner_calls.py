@@ -3,13 +3,15 @@
 The notation evaluates such arguments in the notebook, one after another. `leaving.py` says which calls may leave it.
 So that no result changes, these steps are never cached, and only run on nodes that the notebook has started. Like the
 moved calls of a stage, they return to the notebook if they fail on a node, or draw from a generator that has a seed:
-see `failures`. Stored workflows name `run_inner_call`.
+see `failures`. A later line that writes waits for them, since Python would not reach it after a failure.
+Stored workflows name `run_inner_call`.
 """
 
 from __future__ import annotations
 
 import ast
 from collections.abc import Callable, Iterator, Mapping
+from functools import cached_property
 from types import FunctionType
 from typing import Any, NamedTuple
 
@@ -23,15 +25,18 @@ from mpreg_lab.cells.workflows.flow import Statement
 from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.process_state import has_own_setup, is_self_contained
 from mpreg_lab.cells.workflows.rewriting import Written
+from mpreg_lab.cells.workflows.set_orders import uses_order_of_set
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.cells.workflows.translation import Cell
+from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.earlier_cells import texts_of
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.cell_lines import CellLine
-from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow
+from mpreg_lab.workflow.plan import map_steps
 from mpreg_lab.workflow.steps.blocks import DRAW, run_block, runs_block
 from mpreg_lab.workflow.steps.findings import EVERYTHING
 
@@ -77,7 +82,7 @@ class InnerCalls:
         self._source = source
         self._taken = taken
         self._can_send = can_send
-        self._judgements = _judge_calls(cell, namespace)
+        self._judgements, self._writing_lines = _judge_calls(cell, namespace)
         self._lifted: list[_Lifted] = []
         self._generators = () if cell.read_flow is None else seeded_in_notebook(cell.read_flow)
 
@@ -87,6 +92,12 @@ class InnerCalls:
         lines = {str(each.step.name): each.line.statement.lineno for each in self._lifted}
         return InnerSteps(lines, self._generators if lines else ())
 
+    @cached_property
+    def _outside_lists(self) -> set[object]:
+        """The positions of the calls that are arguments themselves, and not items of one."""
+        calls = [node for node in ast.walk(self._source.tree()) if isinstance(node, ast.Call)]
+        return {position_of(argument) for call in calls for argument in _direct_calls(call)}
+
     def has_calls(self, line: Line) -> bool:
         """Whether a line has a call that may become a step."""
         return any(position_of(call) in self._judgements for call in line.whole_arguments)
@@ -94,6 +105,8 @@ class InnerCalls:
     def lift(self, line: Line, variables: Mapping[str, Any]) -> dict[str, object]:
         """Let a line refer to the steps of its calls. Return the further variables that its code needs."""
         calls = [call for call in line.whole_arguments if call in line.local_calls and self._can_leave(call, variables)]
+        if self._source.may_be_cached:  # A reference inside a list would give the step another cache key.
+            calls = [call for call in calls if position_of(call) in self._outside_lists]
         references: dict[ast.expr, object] = {call: self._add(call, line, variables) for call in calls}
         return with_references(line, references) if references else {}
 
@@ -113,7 +126,29 @@ class InnerCalls:
         steps: list[Step] = []
         for step in script.workflow.steps:
             steps += [*before.pop((numbers[step.name], groups.get(step.name)), ()), step]
-        return replace(script, workflow=replace(script.workflow, steps=tuple(steps)), lines=numbers)
+        workflow = replace(script.workflow, steps=tuple(steps))
+        return replace(script, workflow=self._with_waits(workflow, script.outcome.uses, lines), lines=numbers)
+
+    def _with_waits(self, workflow: Workflow, uses: Uses, lines: dict[str, CellLine]) -> Workflow:
+        """Return a workflow whose lines that write wait for the calls above them."""
+        writers = {use.group: use.line for use in reversed(uses.statements) if use.line in self._writing_lines}
+        lifted = {each.step.name: each.line for each in self._lifted}
+
+        def waiting(step: Step) -> Step:
+            group = uses.group_of(step.name)
+            if group not in writers or step.name in lifted:
+                return step
+            above = [name for name, line in lifted.items() if line.statement.lineno < writers[group]]
+            above = [name for name in above if lifted[name].group != group]
+            if not above:
+                return step
+            if step.name in lines:
+                reason = "it may write, and a call above it may fail"
+                lines[step.name] = replace(lines[step.name], waits=(*lines[step.name].waits, reason))
+            outdates = bool(step.after) and step.outdated_by_after
+            return replace(step, after=(*step.after, *above), outdated_by_after=outdates)
+
+        return map_steps(workflow, waiting) if writers else workflow
 
     def _can_leave(self, call: ast.Call, variables: Mapping[str, Any]) -> bool:
         judgement = self._judgements.get(position_of(call))
@@ -123,7 +158,9 @@ class InnerCalls:
         statement = Statement(0, Written(at(call, ast.Expr(call))), judgement.facts.effects)
         if not all(self._can_send(name, value) for name, value in used.items()):
             return False
-        return judgement.is_worth_steps(used) and is_self_contained(statement, used)
+        if not (judgement.is_worth_steps(used) and is_self_contained(statement, used)):
+            return False
+        return not uses_order_of_set(statement.node, used)  # A node can have another order than the notebook.
 
     def _add(self, call: ast.Call, line: Line, variables: Mapping[str, Any]) -> Ref:
         """Add the step of a call, after those of the calls that are its arguments."""
@@ -147,31 +184,34 @@ class InnerCalls:
         return Ref(name)
 
 
-def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> dict[object, Judgement]:
-    """Return the calls of the notebook's functions that may leave it, by their positions."""
+def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> tuple[dict[object, Judgement], set[int]]:
+    """Return the calls of the notebook's functions that may leave it, by position, and the lines that may write."""
     flow = cell.read_flow
     lines = [line for line in cell.lines.values() if line.group is not None]
     own = [call for line in lines for whole in line.whole_arguments for call in _own_calls(whole, namespace)]
     if flow is None or not own or has_own_setup(texts_of(namespace)):
-        return {}
+        return {}, set()
     is_seeded = bool(seeded_in_notebook(flow))
     if is_seeded and any(Act.DRAWS in each.effects.acts for each in flow.steps):
-        return {}  # If a call drew too, the notebook could not make up for it in its turn.
+        return {}, set()  # If a call drew too, the notebook could not make up for it in its turn.
     judge = Judge(namespace, is_seeded=is_seeded, is_cached=False)
     calls = sorted((call for line in lines for call in line.local_calls), key=_start, reverse=True)
     judgements: dict[ast.Call, Judgement] = {}
+    writing_lines = set()
     for statement in sorted((*flow.here, *flow.steps), key=lambda each: each.position):
         while calls and calls[-1].lineno <= (statement.node.end_lineno or 0):
             call = calls.pop()
             judgements[call] = judge.peek(call)
-        judge.read(statement.node)
+        if judge.read(statement.node).writes or flow.calls_registered(statement):
+            writing_lines.add(statement.node.lineno)
     # The notebook makes the other calls before the run. None may do anything that a call above it must not see.
     last = max((_start(call) for call, each in judgements.items() if _has_effects(each)), default=(0, 0))
-    return {
+    leaving: dict[object, Judgement] = {
         position_of(call): judgements[call]
         for call in own
         if call in judgements and not judgements[call].must_stay and _start(call) > last
     }
+    return leaving, writing_lines
 
 
 def _has_effects(judgement: Judgement) -> bool:

@@ -46,6 +46,11 @@ class Judgement(NamedTuple):
     must_stay: bool
     changed: frozenset[str] = frozenset()
 
+    @property
+    def writes(self) -> bool:
+        """Whether it may write to a file, a database or a service."""
+        return _writes(self.facts)
+
     def is_worth_steps(self, values: Mapping[str, object]) -> bool:
         """Whether its items, and the copies of the notebook's values, cost less than a stage may."""
         budget_s = budget_for(is_slow=self.facts.is_slow, may_be_slow=self.is_work and self.facts.may_be_slow)
@@ -96,13 +101,17 @@ class Judge:
 
     def _has_effects(self, facts: Facts) -> bool:
         effects = facts.effects
-        if FILES in facts.side_effects or any(access.writes for access in effects.accesses):
+        if _writes(facts):
             return True
         if facts.carries or not _IN_PROCESS.isdisjoint(effects.acts) or Act.RUNS_ALONE in effects.own_acts:
             return True
         if Act.DRAWS in effects.acts and self._is_seeded:
             return True
         return self._is_cached and (Act.DRAWS in effects.acts or facts.has_new_values)
+
+
+def _writes(facts: Facts) -> bool:
+    return FILES in facts.side_effects or any(access.writes for access in facts.effects.accesses)
 
 
 def _is_work(node: ast.AST, facts: Facts) -> bool:

@@ -38,6 +38,31 @@ _ONLY_ITERATE = (
 """The functions and methods of libraries that treat a set like a list or a dict with the same order."""
 
 
+def uses_order_of_set(statement: ast.stmt, values: Mapping[str, Any]) -> bool:
+    """Whether a statement or its functions use the order of any set. `values` has the variables that it reads."""
+    sources = _Sources([statement], values)
+    return sources.has_sets and bool(sources.flow(values, ()).uses())
+
+
+class _Sources:
+    """Where some statements can get sets from: their own code, their variables, and the functions among these."""
+
+    def __init__(self, nodes: Sequence[ast.stmt], values: Mapping[str, Any]) -> None:
+        reach = Reach(values.values(), _names_in(nodes))
+        self._nodes = nodes
+        self._found = [(name, sets_in([value], MOST_PARTS)) for name, value in (*values.items(), *reach.variables)]
+        self.functions = reach.functions
+        self.has_sets = any(sets for _, sets in self._found) or reach.makes_sets or may_make_sets(nodes)
+
+    def flow(self, variables: Mapping[str, Any], replaced: Collection[ast.Name]) -> SetFlow:
+        """Return the way of the sets through the code."""
+        flow = SetFlow(self._nodes, variables, replaced=replaced)
+        flow.add_functions(self.functions)
+        for name, places in self._found:
+            flow.add_variable(name, places)
+        return flow
+
+
 class SetOrders:
     """Decides what the steps of a cell receive for sets.
 
@@ -58,20 +83,14 @@ class SetOrders:
         self.warnings: dict[str, int] = {}
         read = {name for each in self._statements for name in (*each.inputs, *each.late)}
         values = {name: variables[name] for name in sorted(read & variables.keys())}
-        nodes = [each.node for each in self._statements]
-        reach = Reach(values.values(), _names_in(nodes))
-        found = [(name, sets_in([value], MOST_PARTS)) for name, value in (*values.items(), *reach.variables)]
-        if not any(sets for _, sets in found) and not reach.makes_sets and not may_make_sets(nodes):
+        sources = _Sources([each.node for each in self._statements], values)
+        if not sources.has_sets:
             return
 
-        self._methods = {function.__name__ for function in reach.functions}
+        self._methods = {function.__name__ for function in sources.functions}
         sets = {name: value for name, value in values.items() if type(value) in (set, frozenset) and loses_order(value)}
         replaced = {node for number, group in enumerate(groups) for node in self._list_members(number, group, sets)}
-        flow = SetFlow(nodes, variables, replaced=replaced)
-        flow.add_functions(reach.functions)
-        for name, places in found:
-            flow.add_variable(name, places)
-        self._warn(flow, list(lines))
+        self._warn(sources.flow(variables, replaced), list(lines))
 
     def members_for(self, line: Line) -> dict[str, object]:
         """Return what a line has in the place of some variables."""

@@ -141,3 +141,39 @@ def test_they_stay_if_the_cell_does_not_wait_or_its_cluster_was_started_elsewher
     execute(notebook, "result = both(place(0), 1)", "-c client")
     assert notebook.user_ns["run"]["result"] == [os.getpid(), 1]
     define(notebook, "client.close()")
+
+
+def test_a_later_line_that_writes_waits_for_them_and_others_do_not(notebook):
+    with pytest.raises(TypeError, match="NoneType"):
+        execute(notebook, "result = both(fit(None), fit(2))\nsave('new')")
+    assert notebook.ev("read()") == "old"
+
+    execute(notebook, "result = both(fit(1), fit(2))\nother = fit(3)\nsaved = save('new')")
+
+    assert notebook.ev("read()") == "new"
+    assert (needs_of(notebook)["saved"], needs_of(notebook)["other"]) == ({"fit(1)", "fit(2)"}, set())
+
+
+def test_a_call_that_uses_the_order_of_a_set_stays_in_the_notebook(notebook):
+    define(notebook, "words = list('abcdefghijklmnop')\nSTOP = set(words[:9])")
+    define(notebook, "def numbered(words): return {word: n for n, word in enumerate(set(words))}")
+    define(notebook, "def stop_text(): return ' '.join(STOP)")
+    define(notebook, "def kept(words): return sorted({word for word in words if word not in STOP})")
+
+    execute(notebook, "result = both(both(numbered(words), stop_text()), 0)\nother = both(kept(words), 0)")
+
+    run = notebook.user_ns["run"]
+    assert run["result"][0] == notebook.ev("[numbered(words), stop_text()]")
+    assert list(run.record.steps) == ["result", "kept(words)", "other"]
+
+
+def test_a_call_inside_a_list_keeps_the_cache_key_of_its_line(notebook, monkeypatch):
+    cell = "result = both([fit(1), fit(2)], fit(3))"
+    with monkeypatch.context() as patch:
+        patch.setattr("mpreg_lab.stages.splitter.IS_ENABLED", False)
+        execute(notebook, cell, "--cache")
+
+    execute(notebook, cell, "--cache")
+
+    statuses = {name: step.status for name, step in notebook.user_ns["run"].record.steps.items()}
+    assert statuses == {"fit(3)": "done", "result": "cached"}
