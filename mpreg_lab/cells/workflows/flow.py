@@ -221,6 +221,7 @@ class Flow:
         self._used_by_steps: set[str] = set()
         self._views: list[tuple[Statement, Value]] = []
         self._told: set[str] = set()
+        self._used_iterators: set[str] = set()
         self._hooked: dict[Object, int] = {}
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
@@ -237,6 +238,7 @@ class Flow:
         self.doubts += [
             f"line {line} works on a copy of {name!r}, so the run lacks that change. To keep it, add --assign"
             for name, line in self.unseen.items()
+            if name not in self._used_iterators  # A later cell that wants their remaining items gets a message.
         ]
 
     def calls_registered(self, statement: Statement) -> bool:
@@ -708,7 +710,9 @@ class Flow:
             name for name in seeing if name in statement.changed or not has(reach(self._before(name)), Trait.LOCAL)
         ]
         results = [name for name in seeing if name in self.latest]
-        is_for_run = not statement.changed and self._can_keep_for_run(statement, seeing)
+        iterators = [name for name in results if has(self._before(name), Trait.ITERATOR)]
+        self._used_iterators.update(iterators)
+        is_for_run = not statement.changed and not iterators and self._can_keep_for_run(statement, seeing)
         is_unseen_fit = not is_for_run and self._is_unseen_fit(statement, seeing)
         if is_for_run or (statement.changed and not is_unseen_fit):
             statement.changed = [name for name in seeing if name in statement.changed or name in results]

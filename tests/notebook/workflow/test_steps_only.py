@@ -140,3 +140,34 @@ def test_a_formula_finds_the_names_of_the_notebook_wherever_it_stands(notebook):
     for cell in cells:
         execute(notebook, cell)
         assert notebook.user_ns["run"]["found"] == 2, cell
+
+
+def test_an_iterator_that_a_line_uses_up_gets_a_message_only_in_a_later_cell(notebook):
+    for cell in (
+        "pairs = enumerate(prices)\nfound = [n * p for n, p in pairs]",
+        "pairs = zip(prices, prices)\nfound = dict(pairs)",
+    ):
+        said = execute(notebook, cell)
+
+        assert notebook.user_ns["run"]["found"] == in_plain_python(SETUP, cell)[0]["found"]
+        assert "copy" not in said
+    assert "'pairs' does not have the change in line 3" in execute(notebook, "rest = list(pairs)")
+
+
+def test_a_line_that_continues_the_result_of_an_earlier_cell_stays_below_its_readers(notebook):
+    execute(notebook, "ranked = sorted(prices)")
+
+    execute(notebook, "before = len(ranked)\nranked = ranked[1:]\nafter = len(ranked)")
+
+    assert (notebook.user_ns["run"]["before"], notebook.user_ns["run"]["after"]) == (3, 2)
+
+
+@pytest.mark.parametrize("later", ["table.head(1)", "pd.DataFrame({'y': [0]})"])
+def test_a_result_is_written_before_a_later_line_replaces_it(notebook, later):
+    define(notebook, "import sqlite3\ncon = sqlite3.connect(':memory:')\ndef filled(table): return table.fillna(2)")
+
+    execute(notebook, f"table = filled(sales)\ntable.to_sql('t', con, index=False)\ntable = {later}")
+
+    assert notebook.ev("con.execute('select * from t').fetchall()") == [(1.0,), (2.0,), (3.0,)]
+    assert len(notebook.user_ns["run"]["table"]) == 1
+    define(notebook, "con.close()")
