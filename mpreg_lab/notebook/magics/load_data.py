@@ -10,14 +10,17 @@ import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from itertools import islice
+from types import FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
+from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
+from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
 from mpreg_lab.workflow.steps.containers import find
@@ -90,7 +93,7 @@ def values_of(each: Each, names: dict[str, Any], cell: str) -> tuple[list[object
     """Return the values of an option for the text of a cell, and a message if some are left out."""
     try:
         given = _evaluated(each.code, names)
-        values = _listed(given, selects_columns=_selects_columns(each.variable, cell))
+        values = _listed(given, selects_columns=_selects_columns(each.variable, cell, names))
     except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
         raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
     if not values:
@@ -101,6 +104,7 @@ def values_of(each: Each, names: dict[str, Any], cell: str) -> tuple[list[object
 
 
 _MORE = object()
+_BY_COLUMNS = frozenset(("groupby", "sort_values", "set_index", "value_counts", "drop", "dropna", "col"))
 
 
 def _evaluated(code: str, names: dict[str, Any]) -> object:
@@ -116,14 +120,44 @@ def _evaluated(code: str, names: dict[str, Any]) -> object:
         raise
 
 
-def _selects_columns(variable: str, cell: str) -> bool:
-    """Whether a cell has the variable as an index, as in `table[name]` or `table.loc[:, name]`. A row cannot be one."""
+def _selects_columns(variable: str, cell: str, names: Mapping[str, Any]) -> bool:
+    """Whether a cell or its functions use the variable as the name of a column. A row cannot be one."""
     try:
-        indexes = [part.slice for part in ast.walk(parsing.parse_module(cell)) if isinstance(part, ast.Subscript)]
+        return _is_column_name(variable, parsing.parse_module(cell), names, set())
     except SyntaxError:
         return False
-    parts = [part for each in indexes for part in (each.elts if isinstance(each, ast.Tuple | ast.List) else [each])]
-    return any(isinstance(part, ast.Name) and part.id == variable for part in parts)
+
+
+def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tuple[object, str]]) -> bool:
+    """Whether some code has `table[name]`, `table.loc[:, name]` or `table.groupby(name)`, or passes it to such code."""
+    for node in ast.walk(code):
+        if isinstance(node, ast.Subscript) and _lists(node.slice, variable):
+            return True
+        if not isinstance(node, ast.Call):
+            continue
+        arguments = [*enumerate(node.args), *((keyword.arg, keyword.value) for keyword in node.keywords)]
+        if getattr(node.func, "attr", "") in _BY_COLUMNS and any(_lists(each, variable) for _, each in arguments):
+            return True
+        function = names.get(getattr(node.func, "id", ""))
+        if type(function) is not FunctionType or is_library(function.__module__):
+            continue
+        parameters = dict(enumerate(function.__code__.co_varnames[: function.__code__.co_argcount]))
+        for slot in [slot for slot, each in arguments if getattr(each, "id", "") == variable]:
+            parameter = parameters.get(slot) if isinstance(slot, int) else slot
+            if parameter is None or (function, parameter) in seen:
+                continue
+            seen.add((function, parameter))
+            definition = definition_of(function.__code__, function.__code__.co_filename)
+            if definition is not None and _is_column_name(parameter, definition, function.__globals__, seen):
+                return True
+    return False
+
+
+def _lists(node: ast.expr, variable: str) -> bool:
+    """Whether an expression is a variable, or a list or a tuple with it."""
+    if isinstance(node, ast.Tuple | ast.List):
+        return any(_lists(each, variable) for each in node.elts)
+    return isinstance(node, ast.Name) and node.id == variable
 
 
 def _listed(given: Any, *, selects_columns: bool) -> list[object]:

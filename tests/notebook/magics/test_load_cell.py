@@ -101,8 +101,17 @@ def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
 
 def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
     run(shell, "import pandas\ntable = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})")
+    run(
+        shell,
+        "def last(data, column): return int(data[column].iloc[-1])\ndef via(name): return last(table, column=name)",
+    )
+    run(shell, "def total(row): return row['x'] + row['y']")
     for argument, expected in [
         ("table[each][1]", [2, 4]),
+        ("last(table, each)", [2, 4]),
+        ("via(each)", [2, 4]),
+        ("int(table.sort_values(each).x.iloc[0])", [1, 1]),
+        ("total(each)", [4, 6]),
         ("table.loc[1, each]", [2, 4]),
         ("table['y'][each['x'] - 1]", [3, 4]),
     ]:
