@@ -107,19 +107,43 @@ def _before_resets(codes: tuple[CodeType, ...], *, empties: bool) -> frozenset[t
     return frozenset((test.code, test.line) for test in tests if not _only_decides_creation(test, calls))
 
 
-def _only_decides_creation(test: _Call, calls: Sequence[_Call]) -> bool:
-    """Whether a test is that of `if not exists(folder): makedirs(folder)`, without `else` or further effects."""
+def only_guard(tests: Iterable[tuple[CodeType, int]]) -> bool:
+    """Whether the tests in some lines only raise an error or make a folder if their paths are missing."""
+    for code, line in tests:
+        calls = list(_calls_in(code, code))
+        for test in [call for call in calls if call.name in _TESTS and call.line == line]:
+            if not (_only_decides_creation(test, calls) or _only_raises(test)):
+                return False
+    return True
+
+
+def _only_raises(test: _Call) -> bool:
+    """Whether a test is that of `if not exists(path): raise ...`."""
+    body, _ = _branch_for_missing(test)
+    leaving = [each.opname for each in body if any(word in each.opname for word in ("JUMP", "RETURN", "RAISE"))]
+    return leaving == ["RAISE_VARARGS"]
+
+
+def _branch_for_missing(test: _Call) -> tuple[list[dis.Instruction], list[dis.Instruction]]:
+    """Return the instructions under `if not exists(path):`, and the later ones. Both are empty for other tests."""
     later = [each for each in dis.get_instructions(test.code) if each.offset > test.offset]
     jump, *later = [each for each in later if each.opname not in ("TO_BOOL", "EXTENDED_ARG", "NOP")]
     if not (jump.opname.startswith("POP_JUMP") and jump.opname.endswith("IF_TRUE")) or jump.argval < jump.offset:
-        return False
+        return [], []
     body = [each for each in later if each.offset < jump.argval]
-    rest = later[len(body) :]
+    return body, later[len(body) :]
+
+
+def _only_decides_creation(test: _Call, calls: Sequence[_Call]) -> bool:
+    """Whether a test is that of `if not exists(folder): makedirs(folder)`, without `else` or further effects."""
+    body, rest = _branch_for_missing(test)
+    if not rest:
+        return False
     if len(rest) <= 2 and _outline(body[-len(rest) :]) == _outline(rest):  # Each branch has the function's `return`.
         body = body[: -len(rest)]
     if any(word in each.opname for each in body for word in ("JUMP", "RETURN", "RAISE", "STORE", "YIELD")):
         return False
-    names = [call.name for call in calls if call.code is test.code and test.offset < call.offset < jump.argval]
+    names = [call.name for call in calls if call.code is test.code and test.offset < call.offset < rest[0].offset]
     return all(conventions.makes_folder(name) or _opens_nothing(name) for name in names)
 
 

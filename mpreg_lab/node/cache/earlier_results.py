@@ -11,6 +11,7 @@ from typing import Any
 
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
 from mpreg_lab.engine.tracking.appends import note_start, was_rewritten
+from mpreg_lab.engine.tracking.path_tests import only_guard
 from mpreg_lab.engine.tracking.states import FILE, FOLDER, status_of
 from mpreg_lab.engine.tracking.watch import path_tests_of
 from mpreg_lab.protocol.file_states import unescaped
@@ -69,7 +70,7 @@ def _may_lack_test(about: About, parts: Parts) -> bool:
     if not has_begun_file and not folders:
         return False
     tests = path_tests_of(parts)
-    if has_begun_file and tests.beyond_headers:
+    if has_begun_file and not only_guard(tests.beyond_headers):
         return True
     written = {Path(unescaped(each.path)).absolute() for each in outputs}
     return tests.may_reset_folders and any(_has_other_files(folder, written) for folder in folders)

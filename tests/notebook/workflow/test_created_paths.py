@@ -193,3 +193,21 @@ def test_results_of_the_last_release_run_again_only_if_they_may_lack_such_a_test
     assert found == [{"done"}, {"done"}, {"cached"}, {"cached"}, {"cached"}]
     Path("model/other.txt").touch()
     assert statuses(notebook, "done = fit()") == {"done"}
+
+
+@pytest.mark.parametrize(
+    "guard",
+    ["if not os.path.exists('settings.json'): raise OSError('no settings')", "if not FOLDER.exists(): FOLDER.mkdir()"],
+)
+def test_a_row_of_the_last_release_is_not_appended_again_because_of_a_guard(notebook, guard):
+    define(notebook, "log(k)", f"{guard}\nif not os.path.exists('rows.csv'): begin('rows.csv')\nadd_row('rows.csv', k)")
+    define(
+        notebook,
+        "store(k)",
+        f"{guard}\npd.DataFrame({{'k': [k]}}).to_csv('k.csv', mode='a', header=not os.path.exists('k.csv'))",
+    )
+    with caching_as("1.4.0"):
+        statuses(notebook, "a = log(1)\nb = store(1)")
+
+    assert statuses(notebook, "a = log(1)\nb = store(1)") == {"cached"}
+    assert Path("k.csv").read_text().split() == [",k", "0,1"]
