@@ -1,7 +1,8 @@
 """What is known about libraries by their names. Both magics and the cache ask here, and nothing here imports a library.
 
 `catalog` has one entry for each library. `conventions` has the names that mean the same in all of them, such as
-`append`. Code that handles the objects of a library is in `values/adapters`.
+`append`. `calls` judges a call by these names: what it changes, draws and writes. Code that handles the objects of a
+library is in `values/adapters`.
 """
 
 from __future__ import annotations

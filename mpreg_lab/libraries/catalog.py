@@ -83,6 +83,10 @@ opens_no_files = _fact(
 """The modules of Python that open no files, except with `open`. Nodes watch the files of all other calls."""
 keeps_arguments = _fact(r"(math|statistics)\.\w+ collections\.Counter json\.dumps")
 """Functions that stand alone on a line only for their value. Any other may be there to change its first argument."""
+takes_output_by_position = _fact()
+"""Those of them whose third argument can be an array to overwrite, as in `np.round(a, 2, a)`."""
+overwrites_without_copy = _fact()
+"""By the last name: functions that change their argument if they get `copy=False`."""
 describes_model = _fact()
 """Calls that are as repeatable as `conventions.is_repeatable`, because they only keep their parameters."""
 iterates_only = _fact(r"(pathlib|glob|csv)(\..*)?")
@@ -166,6 +170,15 @@ of_widgets = _fact()
 of_frontend = _fact(r"getpass\..* builtins\.(raw_)?input .*\.get_ipython")
 of_streams = _fact(r"sys\.std(out|err)(\..*)?")
 of_generator = _fact(r"random\.(.*\.)?(?!default_rng)[a-z_]+")
+only_draws = _fact(r"random\..*")
+"""The modules in which each function `of_generator` draws or seeds. Elsewhere, most of them only compute."""
+samples = _fact()
+"""By the last name: calls that draw from `SAMPLING_GENERATOR` unless they get a seed."""
+resamples = _fact(r".*\.resample")
+"""The same, by the full name. The method of this name groups a table by time."""
+SAMPLING_GENERATOR = "numpy.random"
+MODULES_WITH_GENERATOR = ("random", "numpy.random", "torch")
+"""`support/global_generators.py` says how each of these generators is read and seeded."""
 sets_context = _fact(r".*\.(option_context|rc_context|style\.context|axes_style|catch_warnings|redirect_std...)")
 sets_style = _fact(r".*\.set_matplotlib_formats")
 sets_format = _fact(r".*\.(set_printoptions|init_printing)")
@@ -180,6 +193,12 @@ leaves_results = _fact(
 sets_on_argument = _fact()
 """Calls that match `conventions.may_set`, but only change their first argument."""
 returns_settings = _fact(r"decimal\.getcontext logging\.getLogger")
+
+
+def generator_of(origin: str) -> str:
+    """Return the module with a global random generator to which a full name belongs. Empty: there is none."""
+    return next((module for module in MODULES_WITH_GENERATOR if origin.startswith(f"{module}.")), "")
+
 
 # --- what calls return ---
 
@@ -277,11 +296,14 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (keeps_arguments, r"numpy\.(unique|bincount|histogram|count_nonzero|corrcoef|cov|average|shape|size|ndim)"),
         (keeps_arguments, r"numpy\.(array(_equal)?|asarray|allclose|abs(olute)?|a?round|sqrt|exp|log\w*|dot|cumsum)"),
         (keeps_arguments, r"numpy\.(concatenate|\w*stack|linalg\.[\w.]+)"),
+        (takes_output_by_position, r"numpy\..*"),
+        (overwrites_without_copy, "nan_to_num"),
         (writes_file, "tofile"),
         (may_write, "(open_)?memmap"),
         (extracts_items, r"numpy\..*"),
         (parses_dates, r"numpy\..*datetime64"),
         (of_generator, r"numpy\.random\.(.*\.)?(?!default_rng)[a-z_]+"),
+        (only_draws, r"numpy\.random\..*"),
         (of_numbers, "numpy"),
         (asks_process, "seterr set_printoptions"),
         (of_tables, r"numpy\..*"),
@@ -292,6 +314,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (writes_file, "to_(csv|parquet|excel|json|pickle|feather|hdf|sql)"),
         (writes_given_file, "to_(html|latex|markdown|string|xml|stata|orc)"),
         (keeps_arguments, r"pandas\.([a-z_.]+\.)?(DataFrame|Series|concat|melt|q?cut|factorize)"),
+        (samples, "sample"),
         (hints_at_write, "to_(csv|parquet).*"),
         (opens_named_files, r"pandas\.io(\..*)?"),
         (reads_unseen, "read_hdf to_hdf HDFStore"),
@@ -320,6 +343,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (may_take_long, "minimize.* curve_fit least_squares differential_evolution solve_ivp odeint (dbl|n)?quad eigs"),
         (may_take_long, "permutation_test.*"),
         (keeps_arguments, r"scipy\.(stats|spatial\.distance)\.[a-z\d_.]+"),
+        (samples, "rvs"),
         (exports_file, "mmwrite hb_write"),
         (reads_unseen, "mmread mmwrite"),
         (opens_named_files, r"scipy\.io(\..*)?"),
@@ -330,6 +354,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (may_take_long, "permutation_importance silhouette_score"),
         (keeps_arguments, r"sklearn\.(metrics|model_selection|inspection|feature_selection)\.[a-z\d_.]+"),
         (keeps_arguments, r"sklearn\..*Display\.from_(predictions|estimator)"),
+        (samples, "train_test_split"),
         (exports_file, "dump_svmlight_file"),
         (asks_process, "set_config"),
         (exports_to_given_file, "export_graphviz"),

@@ -10,10 +10,15 @@ import re
 from . import name_patterns as _names
 
 stores_arguments = _names("append(left)? extend(left)? insert add update setdefault put push heappush insort setattr")
+stores_items = _names("extend.* update.*")
+"""Those of them that store the items of their argument, and not the argument itself."""
 changes_container = _names(
     """append(left)? extend(left)? insert add update setdefault put push pop.* remove discard clear sort reverse fill
     rotate resize .*_update move_to_end __(set|del).*"""
 )
+"""Methods that add, remove or overwrite the items of a container or an array."""
+has_harmless_namesake = _names("sort reverse rotate resize put push pop(?!(item|left)?$).* .*_update")
+"""Those of them that elsewhere return a copy or name data, as in `image.resize(size)` and `df.population`."""
 changes_object = _names(
     """pop(item|left)? setdefault get_nowait (partial_)?fit(_.*)? set_(params|output) train(_on_batch)? step reset
     load_(state_dict|weights) zero_grad add_(?!prefix|suffix).* optimize solve __next__ [a-z_]*[a-z]_"""
@@ -60,6 +65,7 @@ makes_table = _names(
     rename"""
 )
 """Functions of NumPy and pandas, and methods of their tables and arrays."""
+makes_instance = _names("[A-Z].* make_p.*")
 makes_mask = _names("(is|not)(na|null) isnan isfinite isin between duplicated contains argsort")
 keeps_items = _names("list tuple set sorted copy deque dict sample")
 keeps_arguments = _names(

@@ -74,7 +74,6 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
-    "cells.reading.library_calls",  # A further positional argument of a NumPy function can be its `out`.
     "stages.seeds",  # It asks NumPy and pandas for their public names.
     "values.comparing.equal_tables",  # It calls the adapter of pandas.
     "values.comparing.data_copies",  # It has the libraries whose objects keep their state in themselves.

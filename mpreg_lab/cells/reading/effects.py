@@ -1,4 +1,15 @@
-"""Finds what a statement reads, assigns and changes, by following its syntax and that of the user's functions."""
+"""Finds what a statement reads, assigns and changes, by following its syntax and that of the user's functions.
+
+The reader runs no code. It evaluates each expression to the objects that it may be (`objects.py`), so it sees a change
+through an alias or a parameter:
+
+    both = [train, test]      # assigns both, which contains the other two
+    both[0].sort()            # reads both, and changes an object that may be train or test
+    y = seen.add(1) or 2      # assigns y. The change of seen is "hidden": the line may only compute
+
+For a call into a library, it asks the judge in `libraries.calls`. A change that it misses lets two steps run at once
+that must not, so it acts on the lowest certainties.
+"""
 
 from __future__ import annotations
 
@@ -18,13 +29,14 @@ from typing import Any
 
 from mpreg_lab.cells.loop_reasons import Cause, Reason
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries.calls import Certainty, change_by_method, change_of_first_argument, change_of_owner, is_command
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 from mpreg_lab.values.inspection.texts import is_formula, names_in
 
 from .handled import handled_by
 from .item_paths import OwnCall, is_of_one_item
-from .library_calls import ACTS_BY_NAME, FILE_ACTS, Act, LibraryCall
+from .library_calls import FILE_ACTS, Act, LibraryCall, acts_by_name
 from .objects import (
     NOTHING,
     Code,
@@ -267,11 +279,7 @@ class Reader:
         self._replaced.clear()
         self._shows_changes = isinstance(statement, ast.Expr)
         method = getattr(getattr(getattr(statement, "value", None), "func", None), "attr", "")
-        if (
-            is_shown
-            and isinstance(statement, ast.Expr)
-            and not (conventions.changes_container(method) or method == "shuffle")
-        ):
+        if is_shown and isinstance(statement, ast.Expr) and is_command(method) < Certainty.CERTAIN:
             self._value(statement.value)
         else:
             self._run([statement])
@@ -780,7 +788,8 @@ class Reader:
         is_own = any(name in methods for methods in classes)
         if any(_is_property(method) for methods in classes for method in methods.get(name, ())):
             self._accesses_of_method(owner, name, [], {})
-        if is_own or conventions.changes_container(name) or conventions.fits(name):  # As in `add = rows.append`.
+        # As in `add = rows.append`.
+        if is_own or change_by_method(name).is_of_items(Certainty.UNLIKELY) or conventions.fits(name):
             return part(owner) | {Object(parts=set(owner), method=name)}
         return owner if conventions.indexer(name) else part(owner)
 
@@ -923,9 +932,7 @@ class Reader:
                 hidden = self._own_method(instance, f"super.{name}", args, keywords)
                 results += hidden or self._own_method(instance, name, args, keywords)
                 if not hidden and name != "__init__":  # The base may be a class of a library.
-                    self._change(
-                        instance if conventions.changes_container(name) or conventions.changes_object(name) else NOTHING
-                    )
+                    self._change(instance if change_by_method(name).certainty >= Certainty.UNLIKELY else NOTHING)
         for special in ("__call__", "forward"):
             results += self._own_method(frozenset(each for each in function if not each.code), special, args, keywords)
         return results
@@ -1025,35 +1032,28 @@ class Reader:
         name = call.name
         # A key or a position comes first.
         stored = union([*call.args[-1:], *call.keywords.values()]) if conventions.stores_arguments(name) else NOTHING
-        if name.startswith(("extend", "update")):
+        if conventions.stores_items(name):
             stored = items(stored) | union(call.keywords.values())
         self._change(call.outputs())
-        if name == "nan_to_num" and "copy" in call.keywords and not call.is_on("copy"):
-            self._change(call.given)
         self._change_owner(call, stored)
         self._change_arguments(call, stored, has_purpose=has_purpose)
 
     def _change_owner(self, call: LibraryCall, stored: Value) -> None:
-        name, owner = call.name, call.owner
-        if call.is_on("inplace") or (conventions.changes_container(name) and call.is_unused and owner):
-            self._change(owner, stored)
-        elif conventions.changes_object(name) or (call.is_unused and not conventions.only_reads(name)):
-            inside = [each for each in reach(owner) if Trait.INSTANCE in each.traits]
-            is_shallow = conventions.changes_container(name)
-            self._change(owner if is_shallow else owner.union(inside), stored)
-        elif conventions.changes_container(name):  # `table.add(1)` changes nothing, but `seen.add(1) or x` does.
-            self._change(owner, stored, is_hidden=True)
-        elif not conventions.only_reads(name) and not self._frame.names and not self._calls:
+        owner, change = call.owner, change_of_owner(call.shape)
+        if change.certainty >= Certainty.UNLIKELY:
+            inside = [each for each in reach(owner) if Trait.INSTANCE in each.traits] if change.is_deep else []
+            is_hidden = change.certainty < Certainty.CERTAIN and not call.is_unused
+            self._change(owner.union(inside), stored, is_hidden=is_hidden)
+        elif change.certainty is Certainty.UNKNOWN and not self._frame.names and not self._calls:
             # Not in a fan-out, where `[model.embed(text) for text in texts]` is what the cell is for.
             self._change(frozenset(each for each in owner if Trait.UNFAMILIAR in each.traits), is_hidden=True)
 
     def _change_arguments(self, call: LibraryCall, stored: Value, *, has_purpose: bool) -> None:
-        name = call.name
-        if conventions.changes_first_argument(name) and call.args and (call.is_unused or name != "shuffle"):
+        name, certainty = call.name, change_of_first_argument(call.shape)
+        if certainty >= Certainty.LIKELY:
             self._change(call.args[0], stored)
         elif call.is_unused and call.origin and call.args and not has_purpose and not self._calls:
-            only_looks = not self._may_be_cached and call.keeps_arguments()
-            if not (only_looks or conventions.only_reads(name) or call.origin.startswith("builtins.")):
+            if certainty >= (Certainty.UNLIKELY if self._may_be_cached else Certainty.POSSIBLE):
                 self._change(frozenset(each for each in call.args[0] if not each.code), is_hidden=True)
         elif name in IDENTITY_FUNCTIONS or name in ("shares_memory", "may_share_memory"):
             if self._calls:
@@ -1215,11 +1215,10 @@ class Reader:
         self._check(any(each.opname == "RAISE_VARARGS" for each in dis.get_instructions(code.compiled)))
         for name in code.compiled.co_names:
             self._check(bool(conventions.checks(name)))
-            self._effects.writes_file |= bool(catalog.writes_file(name))
-            self._effects.may_append |= bool(catalog.writes_file(name))
-            for act, matches in ACTS_BY_NAME.items():
-                if matches(name):
-                    self._act(act)
+            for act in acts_by_name(name):
+                self._act(act)
+                self._effects.writes_file |= act is Act.WRITES_FILE
+                self._effects.may_append |= act is Act.WRITES_FILE
 
 
 def _joined_text(node: ast.expr, operands: list[Value]) -> str:

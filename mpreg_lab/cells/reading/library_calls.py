@@ -1,4 +1,12 @@
-"""What a call into a library does and returns, according to `libraries`."""
+"""What a call into a library does and returns, for the reader of effects.
+
+The judge in `libraries.calls` sees only the shape of a call. The reader also knows its objects: that the owner is a
+figure, or that an argument is a path. `LibraryCall` gives the judge the shape, and adds what follows from the objects:
+
+    df.to_html(buf="all.html")     acts: FORMATS, WRITES_FILE    The judge suspects an export, and the text is a path.
+    ax.grid()                      acts: PLOTS                   The owner is a part of a figure.
+    pairs = zip(rows, names)       result: an iterator that refers to both lists
+"""
 
 from __future__ import annotations
 
@@ -15,6 +23,16 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries.calls import (
+    CallShape,
+    Certainty,
+    change_by_method,
+    draw_of,
+    draws_later,
+    may_be_on,
+    outputs_of,
+    write_of,
+)
 from mpreg_lab.workflow.steps.attributes import attribute_of
 
 from .objects import NOTHING, Existing, Object, Trait, Value, constant, has, is_table, items, new, part, reach, union
@@ -47,18 +65,24 @@ class Act(Enum):
 
 FILE_ACTS = frozenset((Act.READS_FILE, Act.LISTS_FILES, Act.WRITES_FILE))
 _FILE_NAME = re.compile(r"[^:]?.?[^:*?]{0,500}\.[A-Za-z]\w*")
-_WRITING_MODE = re.compile(r"[wax]([bt+]*|[:|](gz|bz2|xz|zst)?)")
-ACTS_BY_NAME = {
+_ACTS_BY_NAME = {
     Act.PRINTS: conventions.prints,
     Act.FORMATS: conventions.formats,
     Act.PLOTS: conventions.plots,
-    Act.DRAWS: conventions.draws,
     Act.READS_FILE: conventions.reads_file,
     Act.LISTS_FILES: conventions.lists_files,
-    Act.WRITES_FILE: catalog.writes_file,
     Act.MAKES_FOLDER: conventions.makes_folder,
     Act.REMOVES_FILE: conventions.removes_files,
 }
+
+
+def acts_by_name(name: str) -> Iterator[Act]:
+    """Yield what a call does of which only the last name is known."""
+    yield from (act for act, matches in _ACTS_BY_NAME.items() if matches(name))
+    if draw_of(CallShape(name)).certainty >= Certainty.UNLIKELY:
+        yield Act.DRAWS
+    if write_of(CallShape(name)).certainty >= Certainty.LIKELY:
+        yield Act.WRITES_FILE
 
 
 @dataclass
@@ -93,6 +117,16 @@ class LibraryCall:
         """The function itself. None for a method, and before its module is imported."""
         return self.existing.member(self.origin)
 
+    @cached_property
+    def shape(self) -> CallShape:
+        """The call as the judge sees it."""
+        keywords = {keyword: self.is_on(keyword) for keyword in self.keywords}
+        texts = [each.text for each in self.given if each.text]
+        is_method = bool(self.owner)
+        return CallShape(
+            self.name, self.origin, is_method, self.is_unused, len(self.args), keywords, texts, self._function
+        )
+
     def _takes(self, *parameters: str) -> bool:
         """Whether the function is known to have one of these parameters."""
         function = self._function
@@ -103,7 +137,7 @@ class LibraryCall:
 
     def may_plot(self) -> bool:
         """Whether it is there for its effect, and its library may have functions that draw."""
-        if not self.is_unused or conventions.changes_object(self.name):
+        if not self.is_unused or change_by_method(self.name).certainty is Certainty.CERTAIN:
             return False
         package = self.origin.partition(".")[0]
         if not package:
@@ -132,36 +166,26 @@ class LibraryCall:
             return []
         return self._given_files()
 
-    def exports_file(self) -> bool:
-        """Whether it is one of `catalog.exports_file`, opens an archive to write, or gets its target by keyword."""
-        name = self.name
-        if catalog.exports_file(name):
-            return True
-        if conventions.reads_file(name):
-            return any(_WRITING_MODE.fullmatch(each.text) for each in self.given)
-        if not (catalog.writes_given_file(name) or catalog.exports_to_given_file(name)):
-            return False
+    @cached_property
+    def _write(self) -> Certainty:
+        """How certain it is that it writes a file."""
         targets = [value for key, value in self.keywords.items() if conventions.names_file(key) and self.is_on(key)]
         # In `to_html(na_rep="n.a")`, the text is no file.
-        return bool(self._given_files(any_keyword=False)) or any(not has(each, Trait.LOCAL) for each in targets)
+        has_target = bool(self._given_files(any_keyword=False)) or any(not has(each, Trait.LOCAL) for each in targets)
+        return write_of(self.shape, has_target=has_target).certainty
+
+    def exports_file(self) -> bool:
+        """Whether it is an export, which `acts` only takes for a write if the path is known."""
+        return self._write is Certainty.POSSIBLE
 
     def is_on(self, keyword: str) -> bool:
         """Whether a keyword argument is given, and may be something else than False or None."""
-        values = [each.value for each in self.node.keywords if each.arg == keyword]
-        return any(not isinstance(each, ast.Constant) or repr(each.value) not in ("False", "None") for each in values)
+        return any(may_be_on(each.value) for each in self.node.keywords if each.arg == keyword)
 
     def outputs(self) -> Value:
-        """Return the arrays that it writes its result to. A ufunc also takes them by position, after its inputs."""
-        function = self._function
-        inputs = attribute_of(function, "nin") if type(function).__name__ == "ufunc" else len(self.args)
-        return union(self.args[inputs:]).union(self.keywords.get("out", ()))
-
-    def keeps_arguments(self) -> bool:
-        """Whether it is known to leave its arguments as they are, as `confusion_matrix(truth, guess)` does."""
-        may_work_in_place = any(name.startswith(("copy", "overwrite", "inplace", "*")) for name in self.keywords)
-        # NumPy also takes `out` and `overwrite_input` by position, as in `np.round(a, 2, a)`.
-        may_work_in_place |= self.origin.startswith("numpy.") and len(self.args) > 2
-        return bool(catalog.keeps_arguments(self.origin)) and not may_work_in_place
+        """Return the arguments that it may write its result to."""
+        places = outputs_of(self.shape)
+        return union(self.args[place] if isinstance(place, int) else self.keywords[place] for place in places)
 
     def is_setting(self) -> bool:
         """Whether it changes a setting of the process."""
@@ -178,11 +202,12 @@ class LibraryCall:
     def acts(self) -> Iterator[Act]:
         """Yield what it does outside of its arguments."""
         name, origin = self.name, self.origin
-        yield from (act for act, matches in ACTS_BY_NAME.items() if matches(name) and act is not Act.DRAWS)
+        yield from (act for act, matches in _ACTS_BY_NAME.items() if matches(name))
         yield from self._acts_on_figures()
-        if origin and conventions.seeds(name):
+        draw = draw_of(self.shape, takes_seed=self._takes("random_state"), receives_random=self._receives_random())
+        if draw.seeds is Certainty.CERTAIN:
             yield Act.SEEDS
-        elif self._draws():
+        elif draw.certainty >= Certainty.UNLIKELY and not has(self.owner, Trait.ITERATOR):  # `rng` has its own state.
             yield Act.DRAWS
         if self._writes_file():
             yield Act.WRITES_FILE
@@ -223,13 +248,9 @@ class LibraryCall:
         return is_plot and "ax" not in self.keywords and ("x" in self.keywords or "y" in self.keywords)
 
     def _writes_file(self) -> bool:
-        name = self.name
-        has_mode = any(re.fullmatch("[wax][bt+]*", each.text) for each in self.given)
-        if catalog.of_file_system(self.origin) or (has_mode and conventions.reads_file(name)):
-            return True
         if self.exports_file() and self._given_files():  # For computed paths, see `Reader.on_library_call`.
             return True
-        return bool(self.args) and bool(catalog.writes_given_file(name) or self.moves_path())
+        return self._write >= Certainty.LIKELY or (bool(self.args) and self.moves_path())
 
     def moves_path(self) -> bool:
         """Whether it is `rename` or `replace` of a path. Strings and tables have methods with these names too."""
@@ -240,16 +261,9 @@ class LibraryCall:
     def _makes_widget(self) -> bool:
         return bool(catalog.of_widgets(self.origin)) or self.is_on("display_id") or has(self.owner, Trait.WIDGET)
 
-    def _has_seed(self) -> bool:
-        return any(map(self.is_on, ("random_state", "seed", "rng")))
-
-    def _draws(self) -> bool:
-        if self._has_seed() or has(self.owner, Trait.ITERATOR):
-            return False
-        if catalog.of_generator(self.origin) or conventions.draws(self.name) or self._takes("random_state"):
-            return True
-        may_draw = self.name == "split" or not conventions.only_reads(self.name)
-        return may_draw and has(reach(self.owner | self.given), Trait.RANDOM)
+    def _receives_random(self) -> bool:
+        """Whether its owner or an argument has an object that uses a global random generator."""
+        return has(reach(self.owner | self.given), Trait.RANDOM)
 
     def result(self, *, plots: bool) -> Value:
         """Return its result, with what that shares with the arguments."""
@@ -321,11 +335,9 @@ class LibraryCall:
             traits.append(Trait.WIDGET)
         if conventions.makes_table(name) and (is_table(self.owner) or catalog.of_tables(self.origin)):
             traits.append(Trait.TABLE)
-        if name[:1].isupper() or name.startswith("make_p"):
+        if conventions.makes_instance(name):
             traits.append(Trait.INSTANCE)
-            is_random = conventions.draws_later(name) or self.is_on("shuffle") or self.is_on("probability")
-            is_random = is_random or any(conventions.random_option(each.text) for each in self.given)
-            if (is_random and not self._has_seed()) or has(reach(self.owner | self.given), Trait.RANDOM):
+            if draws_later(self.shape) or self._receives_random():
                 traits.append(Trait.RANDOM)
             if self.origin and not catalog.is_familiar(self.origin.partition(".")[0]):
                 traits.append(Trait.UNFAMILIAR)

@@ -21,6 +21,7 @@ from types import CodeType, FunctionType, MethodType, ModuleType, SimpleNamespac
 from typing import Any, NamedTuple
 
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries.calls import Certainty, change_by_method
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.comparing.object_parts import parts_of
@@ -588,4 +589,4 @@ def may_change(code: CodeType) -> bool:
     stores = "STORE_SUBSCR", "STORE_SLICE", "STORE_ATTR", "DELETE_SUBSCR"
     if any(each.opname in stores for each in dis.get_instructions(code)) or "'inplace'" in repr(code.co_consts):
         return True
-    return any(conventions.changes_container(name) or conventions.changes_object(name) for name in code.co_names)
+    return any(change_by_method(name).certainty >= Certainty.UNLIKELY for name in code.co_names)
