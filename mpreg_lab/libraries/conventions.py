@@ -153,6 +153,8 @@ reads_file = _names(
 names_file = _names("f fout buf uri fname file(name)? out_file target (file)?path(_or_buf(fer)?)?")
 """The keywords by which readers and writers take their file."""
 opens_file = _names(r"open(_file|_group)? \w*(File|Dataset|Store|Writer)")
+writes_output = _names("write(lines|row.*)? savefig commit")
+"""Writers whose files are open already, or hardly an input."""
 takes_mode = _names(".*(open|_file|_map) FileIO")
 """Further calls that may take the mode of a file by position."""
 lists_files = _names("[ri]?glob listdir iterdir scandir walk exists is_?(file|dir) stat getsize")

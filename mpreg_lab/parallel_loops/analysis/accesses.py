@@ -1,7 +1,12 @@
 """What one statement of a loop reads, assigns and changes, by the names of variables.
 
-The result is a guess, because the code of libraries is judged by its names. `%%mpreg_parallel` only uses it to avoid
-repeating work: what travels is checked when it runs.
+    rows.append(score(n))    # reads rows, score and n, and what `score` reads. Changes rows
+    model.warm_up()          # reads model, and is suspected to change it
+    y = df.add(1)            # reads df, and assigns y
+
+The result is a guess, because the judge in `libraries.calls` goes by the shape of a call. `%%mpreg_parallel` only uses
+it to avoid repeating work: what travels is checked when it runs. A false alarm keeps a loop in order, so only the high
+certainties count.
 """
 
 from __future__ import annotations
@@ -21,6 +26,16 @@ from typing import Any, cast
 from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.cells.reading.scopes import Definition, free_names, identity_tests, outer_names
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries.calls import (
+    CallShape,
+    Certainty,
+    arguments_of,
+    change_of_owner,
+    changed_arguments,
+    draw_of,
+    shape_of,
+    write_of,
+)
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.replacements import original_of
 from mpreg_lab.values.comparing.fingerprint import only_references
@@ -479,13 +494,21 @@ class _Syntax:
             return
         origin = self._origin(call.func)
         accesses.cost = max(accesses.cost, self._cost(call, name, origin))
-        self._call_changes(call, name, origin, accesses, is_unused=is_unused)
+        is_method = not origin and isinstance(call.func, ast.Attribute)
+        shape = shape_of(call, name, origin, is_method=is_method, is_unused=is_unused)
+        # Any keyword counts as switched on, except for `inplace=False`.
+        written = {each.arg: ast.unparse(each.value) for each in call.keywords if each.arg}
+        shape = shape._replace(keywords={key: (key, text) != ("inplace", "False") for key, text in written.items()})
+        self._call_changes(call, shape, accesses)
         self._call_figures(call, name, origin, accesses)
-        keywords = {keyword.arg for keyword in call.keywords}
-        if generator := _generator_of(name, origin, keywords):
-            accesses.reads.add(generator)
-            if conventions.seeds(name):
-                accesses.seeds.add(generator)
+        self._call_writes(call, shape, accesses)
+        draw = draw_of(shape)
+        is_seeding = draw.seeds is Certainty.CERTAIN and (name == "seed" or "seed" not in written)
+        if draw.generator and (is_seeding or draw.certainty >= Certainty.LIKELY):
+            accesses.reads.add(f"<{draw.generator}>")
+            if is_seeding:
+                accesses.seeds.add(f"<{draw.generator}>")
+        keywords = shape.keywords
         # What a function displays travels as data, unless it updates that later.
         displays = name == "display" and (not self._is_function or "display_id" in keywords)
         needs_frontend = catalog.of_frontend(origin) or catalog.of_widgets(origin)
@@ -497,12 +520,6 @@ class _Syntax:
             accesses.reads.add(CLOCK)
         if conventions.makes_folder(name) and "exist_ok" not in keywords:
             accesses.reads.add(FOLDERS)
-        if self._writes_shared_file(call, name):
-            accesses.reads.add(FILES)
-        # The files of these are open already, or hardly an input.
-        is_output = name.startswith("writerow") or name in ("write", "writelines", "savefig", "commit")
-        if (catalog.writes_file(name) and not is_output) or _writing_modes(call, name):
-            accesses.reads.add(WRITES)
 
     def _own_call(self, call: ast.Call, function: Any, accesses: Accesses) -> None:
         if self._is_function:  # The callee is read on its own.
@@ -546,30 +563,25 @@ class _Syntax:
         is_method = isinstance(call.func, ast.Attribute)
         return Cost.NONE if is_method and conventions.is_cheap_method(name) else Cost.SOME
 
-    def _call_changes(self, call: ast.Call, name: str, origin: str, accesses: Accesses, *, is_unused: bool) -> None:
-        for keyword in call.keywords:
-            if keyword.arg == "out":
-                accesses.change(keyword.value)
-        if origin or not isinstance(call.func, ast.Attribute):
-            if call.args and conventions.changes_first_argument(name) and (is_unused or name != "shuffle"):
-                accesses.change(call.args[0])
-            return
-        owner = call.func.value
-        variable = variable_in(owner)
-        is_in_place = any(
-            keyword.arg == "inplace" and ast.unparse(keyword.value) != "False" for keyword in call.keywords
-        )
-        if name == "shuffle" and call.args:
+    def _call_changes(self, call: ast.Call, shape: CallShape, accesses: Accesses) -> None:
+        arguments = arguments_of(call)
+        for place in changed_arguments(shape, Certainty.CERTAIN):
+            accesses.change(arguments[place])
+        if shape.is_method and shape.name == "shuffle" and call.args:
             accesses.change(call.args[0])
-        if conventions.refits(name) or name == "set_params":
+        change = change_of_owner(shape)
+        threshold = Certainty.CERTAIN if self._is_function else Certainty.LIKELY
+        if change.certainty < threshold or not isinstance(call.func, ast.Attribute):
+            return
+        variable = variable_in(call.func.value)
+        if change.refits:
             accesses.fits.update(filter(None, [variable]))
-        elif (conventions.changes_container(name) and (is_unused or conventions.changes_object(name))) or is_in_place:
-            accesses.change(owner)
-        elif conventions.changes_object(name) or (is_unused and not self._is_function and _may_change(name)):
-            accesses.change(owner)
+            return
+        accesses.change(call.func.value)
+        if change.is_deep:
             accesses.deep.update(filter(None, [variable]))
-            if not conventions.changes_object(name):
-                accesses.suspected.add(variable)
+        if change.certainty < Certainty.CERTAIN:
+            accesses.suspected.add(variable)
 
     def _call_figures(self, call: ast.Call, name: str, origin: str, accesses: Accesses) -> None:
         is_of_pyplot = bool(catalog.of_pyplot(origin))
@@ -587,19 +599,15 @@ class _Syntax:
         else:
             accesses.figure_acts.append("saves" if name == "savefig" else "draws")
 
-    def _writes_shared_file(self, call: ast.Call, name: str) -> bool:
-        """Whether a call appends to a file, or writes to a path that is the same in each iteration."""
-        modes = _writing_modes(call, name)
-        if not (catalog.writes_file(name) or catalog.writes_given_file(name) or modes):
-            return False
-        if conventions.makes_folder(name):
-            return False
-        if any(mode.startswith("a") for mode in modes) and (name == "open" or not conventions.opens_file(name)):
-            return True
-        paths = call.args[: 2 if name in ("dump", "save") else 1]
-        if isinstance(call.func, ast.Attribute) and name in ("open", "write_text", "write_bytes"):
-            paths = [call.func.value, *paths[: name == "open"]]
-        return name != "write" and any(map(self._is_fixed_path, paths))
+    def _call_writes(self, call: ast.Call, shape: CallShape, accesses: Accesses) -> None:
+        write = write_of(shape)
+        paths = [call.args[position] for position in write.paths]
+        if write.owner_is_path and isinstance(call.func, ast.Attribute):
+            paths.append(call.func.value)
+        if write.appends or any(map(self._is_fixed_path, paths)):  # All iterations write to one file.
+            accesses.reads.add(FILES)
+        if write.has_mode or (write.certainty is Certainty.CERTAIN and not conventions.writes_output(shape.name)):
+            accesses.reads.add(WRITES)
 
     def _is_fixed_path(self, node: ast.expr) -> bool:
         if any(name.id in self.unknown for name in free_names(node)):
@@ -621,32 +629,5 @@ class _Syntax:
         return False
 
 
-def _writing_modes(call: ast.Call, name: str) -> list[str]:
-    """Return the arguments such as "w" of a call that opens or writes a file."""
-    if not (conventions.opens_file(name) or catalog.writes_file(name) or catalog.writes_given_file(name)):
-        return []
-    arguments = [*call.args, *(keyword.value for keyword in call.keywords)]
-    texts = [node.value for node in arguments if isinstance(node, ast.Constant) and isinstance(node.value, str)]
-    return [text for text in texts if re.fullmatch(r"[wax][bt+]*|r[bt]?\+[bt]?", text)]
-
-
 def _has_number(owner: Any, name: str) -> bool:
     return isinstance(inspect.getattr_static(owner, name, None), int | float)
-
-
-def _may_change(method: str) -> bool:
-    """Whether a method whose result is not used is there to change its object."""
-    if conventions.of_distribution(method):
-        return False
-    return not (conventions.only_reads(method) or conventions.sends(method) or catalog.writes_file(method))
-
-
-def _generator_of(name: str, origin: str, keywords: Collection[str | None]) -> str:
-    """Return the global generator from which a call seems to draw. Empty: there is none."""
-    if any(keyword in keywords for keyword in ("random_state", "rng", "seed", "generator")) and name != "seed":
-        return ""
-    if origin.startswith("torch."):
-        return "<torch>" if conventions.draws(name) or conventions.seeds(name) else ""
-    if catalog.of_generator(origin) and origin.startswith(("random.", "numpy.random.")):
-        return "<random>" if origin.startswith("random.") else "<numpy.random>"
-    return "<numpy.random>" if name in ("sample", "rvs", "train_test_split") or origin.endswith("resample") else ""
