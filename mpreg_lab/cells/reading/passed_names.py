@@ -1,7 +1,12 @@
 """Which names the cells of a notebook take from each other, judged by their texts alone.
 
+    df = load(path)             # The first cell reads load and path, and leaves the value df.
+    df.dropna(inplace=True)     # The second reads df, and leaves a change of it.
+    part = df.sample(5)         # The third reads df and the seed.
+
 `effects.Reader` looks at the objects of a cell that is about to run. These cells may have run long ago, and their
-objects may be gone. A mistake here costs a mark in `%mpreg graph`, and never a result.
+objects may be gone. A mistake here costs a mark in `%mpreg graph`, and never a result. So a change counts only if the
+text shows it, according to the judge in `libraries.calls`.
 """
 
 from __future__ import annotations
@@ -12,14 +17,24 @@ from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
 
 from mpreg_lab.libraries import conventions
+from mpreg_lab.libraries.calls import (
+    CallShape,
+    Certainty,
+    arguments_of,
+    change_of_owner,
+    changed_arguments,
+    draw_of,
+    draws_later,
+    is_command,
+    shape_of,
+    shows,
+)
 
 from .scopes import IN_QUERY, assigned_names, outer_names
 from .trees import Comprehension, all_names
 
 SEED = "the seed"
 """Stands for the global random generators among the names."""
-
-_SEED_KEYWORDS = ("random_state", "seed", "rng")
 
 Kind = Literal["import", "code", "value", "change", "item"]
 """How a name gets its value. A change is made in place, and an item is the variable of a loop."""
@@ -251,8 +266,9 @@ class NotebookReader:
         local = all_names(*[each.target for each in ast.walk(node) if isinstance(each, ast.comprehension)])
         for each in ast.walk(node):
             if isinstance(each, ast.Call):
-                self._note_draw(each)
-                for name in self._changed_by(each, is_unused=False) - local:
+                shape = _shape_of(each, is_unused=False)
+                self._note_draw(shape)
+                for name in self._changed_by(each, shape) - local:
                     self._change(name)
 
     def _import(self, node: ast.Import | ast.ImportFrom) -> None:
@@ -285,10 +301,11 @@ class NotebookReader:
         for each in ast.walk(node) if name in ("query", "eval") else ():
             if isinstance(each, ast.Constant) and isinstance(each.value, str):
                 self._use_all(IN_QUERY.findall(each.value))
-        changed = self._changed_by(node, is_unused=is_unused)
-        if conventions.seeds(name) or SEED in changed:
+        shape = _shape_of(node, is_unused=is_unused)
+        changed = self._changed_by(node, shape)
+        if draw_of(shape).seeds >= Certainty.POSSIBLE or SEED in changed:
             self._bind(SEED, "value")
-        self._note_draw(node)
+        self._note_draw(shape)
         for variable in changed - {SEED}:
             if variable in self._of(name).changes - self._of(name).late:
                 self._bind(variable, "value")
@@ -297,35 +314,38 @@ class NotebookReader:
 
     def _shown_call(self, node: ast.expr) -> None:
         """Note the change of a last line such as `rows.sort()`."""
-        if isinstance(node, ast.Call):
-            name = _last_name(node.func)
-            if conventions.changes_container(name) or name in ("shuffle", "compile"):
-                self._call(node, is_unused=True)
+        if isinstance(node, ast.Call) and is_command(_last_name(node.func)) >= Certainty.POSSIBLE:
+            self._call(node, is_unused=True)
 
-    def _note_draw(self, node: ast.Call) -> None:
-        name = _last_name(node.func)
-        is_of_module = isinstance(node.func, ast.Attribute) and _last_name(node.func.value) == "random"
-        may_draw = is_of_module or conventions.draws(name) or conventions.draws_later(name)
-        has_seed = conventions.is_iterator(name) or any(each.arg in _SEED_KEYWORDS for each in node.keywords)
-        if may_draw and not has_seed:
+    def _note_draw(self, shape: CallShape) -> None:
+        has_seed = conventions.is_iterator(shape.name) or not shape.keywords.keys().isdisjoint(
+            ("random_state", "seed", "rng")
+        )
+        is_of_module = bool(shape.origin) and not has_seed
+        by_name = shape._replace(keywords={}, texts=())
+        if is_of_module or draw_of(shape).certainty >= Certainty.POSSIBLE or (draws_later(by_name) and not has_seed):
             self._use(SEED)
 
-    def _changed_by(self, node: ast.Call, *, is_unused: bool) -> set[str]:
+    def _changed_by(self, node: ast.Call, shape: CallShape) -> set[str]:
         """Return the variables that a call visibly changes."""
-        name = _last_name(node.func)
-        arguments: dict[int | str | None, ast.expr] = dict(enumerate(node.args))
-        arguments |= {each.arg: each.value for each in node.keywords}
-        facts = self._of(name) if isinstance(node.func, ast.Name) else _NO_FACTS
-        places = {"out", *facts.changed_arguments}
-        if conventions.changes_first_argument(name) and (is_unused or name != "shuffle"):
-            places.add(0)
+        arguments = arguments_of(node)
+        facts = self._of(shape.name) if isinstance(node.func, ast.Name) else _NO_FACTS
+        places = {*changed_arguments(shape, Certainty.LIKELY), *facts.changed_arguments}
         changed = facts.changes | {_owner(arguments[place]) for place in places if place in arguments}
-        if isinstance(node.func, ast.Attribute):
-            is_in_place = "inplace" in arguments and getattr(arguments["inplace"], "value", True)
-            has_other_purpose = conventions.only_reads(name) or conventions.plots(name) or conventions.prints(name)
-            if is_in_place or conventions.changes_object(name) or (is_unused and not has_other_purpose):
-                changed.add(_owner(node.func))
+        # A call that stands alone and shows nothing is there for a change, be it that of a file or a client.
+        threshold = Certainty.POSSIBLE if shape.is_unused and not shows(shape.name) else Certainty.CERTAIN
+        if change_of_owner(shape).certainty >= threshold:
+            changed.add(_owner(node.func))
         return {each for each in changed if not self._of(each).is_import}
+
+
+def _shape_of(node: ast.Call, *, is_unused: bool) -> CallShape:
+    """Any attribute may be a method. That of something called `random` is taken for a function of such a module."""
+    name = _last_name(node.func)
+    owner = node.func.value if isinstance(node.func, ast.Attribute) else None
+    origin = f"random.{name}" if owner and _last_name(owner) == "random" else ""
+    shape = shape_of(node, name, origin, is_method=owner is not None, is_unused=is_unused)
+    return shape._replace(keywords={key: is_on or key != "inplace" for key, is_on in shape.keywords.items()})
 
 
 def _last_name(node: ast.expr) -> str:
