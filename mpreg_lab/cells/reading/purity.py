@@ -5,6 +5,7 @@
         found.append(text)
 
 The reader of effects finds out much more, but only for the calls that it sees. Libraries call functions too.
+A line moves to a node because of the answer, so the thresholds are low: see `libraries.calls`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-from mpreg_lab.libraries import conventions
+from mpreg_lab.libraries.calls import Certainty, arguments_of, change_of_owner, changed_arguments, shape_of
 
 from .scopes import Definition
 from .set_flow import name_of
@@ -43,15 +44,16 @@ def _targets_of(node: ast.AST, modules: frozenset[str]) -> Iterator[ast.expr]:
             yield value
         case ast.AugAssign(ast.Name() as target):
             yield target
-        case ast.Call(function, arguments, keywords):
-            name = name_of(function)
-            yield from (each.value for each in keywords if each.arg == "out")
-            if conventions.changes_first_argument(name) and not name.endswith("__"):
-                yield from arguments[:1]
-            is_in_place = any(each.arg == "inplace" for each in keywords)
-            changes = is_in_place or conventions.changes_container(name) or conventions.changes_object(name)
-            if changes and isinstance(function, ast.Attribute) and getattr(function.value, "id", "") not in modules:
-                yield function.value
+        case ast.Call(function):
+            owner = function.value if isinstance(function, ast.Attribute) else None
+            is_method = owner is not None and getattr(owner, "id", "") not in modules
+            # As if its result were used. Otherwise, any line such as `out.flush()` would count.
+            shape = shape_of(node, name_of(function), is_method=is_method)
+            shape = shape._replace(keywords=dict.fromkeys(shape.keywords, True))
+            arguments = arguments_of(node)
+            yield from (arguments[place] for place in changed_arguments(shape, Certainty.POSSIBLE))
+            if owner is not None and change_of_owner(shape).certainty >= Certainty.UNLIKELY:
+                yield owner
 
 
 def _own_since(definition: Definition) -> dict[str, int]:
