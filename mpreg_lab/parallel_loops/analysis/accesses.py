@@ -496,14 +496,11 @@ class _Syntax:
         accesses.cost = max(accesses.cost, self._cost(call, name, origin))
         is_method = not origin and isinstance(call.func, ast.Attribute)
         shape = shape_of(call, name, origin, is_method=is_method, is_unused=is_unused)
-        # Any keyword counts as switched on, except for `inplace=False`.
-        written = {each.arg: ast.unparse(each.value) for each in call.keywords if each.arg}
-        shape = shape._replace(keywords={key: (key, text) != ("inplace", "False") for key, text in written.items()})
         self._call_changes(call, shape, accesses)
         self._call_figures(call, name, origin, accesses)
         self._call_writes(call, shape, accesses)
         draw = draw_of(shape)
-        is_seeding = draw.seeds is Certainty.CERTAIN and (name == "seed" or "seed" not in written)
+        is_seeding = draw.seeds is Certainty.CERTAIN
         if draw.generator and (is_seeding or draw.certainty >= Certainty.LIKELY):
             accesses.reads.add(f"<{draw.generator}>")
             if is_seeding:
@@ -567,8 +564,6 @@ class _Syntax:
         arguments = arguments_of(call)
         for place in changed_arguments(shape, Certainty.CERTAIN):
             accesses.change(arguments[place])
-        if shape.is_method and shape.name == "shuffle" and call.args:
-            accesses.change(call.args[0])
         change = change_of_owner(shape)
         threshold = Certainty.CERTAIN if self._is_function else Certainty.LIKELY
         if change.certainty < threshold or not isinstance(call.func, ast.Attribute):
