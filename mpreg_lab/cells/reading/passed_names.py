@@ -318,12 +318,7 @@ class NotebookReader:
             self._call(node, is_unused=True)
 
     def _note_draw(self, shape: CallShape) -> None:
-        has_seed = conventions.is_iterator(shape.name) or not shape.keywords.keys().isdisjoint(
-            ("random_state", "seed", "rng")
-        )
-        is_of_module = bool(shape.origin) and not has_seed
-        by_name = shape._replace(keywords={}, texts=())
-        if is_of_module or draw_of(shape).certainty >= Certainty.POSSIBLE or (draws_later(by_name) and not has_seed):
+        if draw_of(shape).certainty >= Certainty.POSSIBLE or draws_later(shape):
             self._use(SEED)
 
     def _changed_by(self, node: ast.Call, shape: CallShape) -> set[str]:
@@ -344,8 +339,7 @@ def _shape_of(node: ast.Call, *, is_unused: bool) -> CallShape:
     name = _last_name(node.func)
     owner = node.func.value if isinstance(node.func, ast.Attribute) else None
     origin = f"random.{name}" if owner and _last_name(owner) == "random" else ""
-    shape = shape_of(node, name, origin, is_method=owner is not None, is_unused=is_unused)
-    return shape._replace(keywords={key: is_on or key != "inplace" for key, is_on in shape.keywords.items()})
+    return shape_of(node, name, origin, is_method=owner is not None, is_unused=is_unused)
 
 
 def _last_name(node: ast.expr) -> str:
@@ -353,10 +347,15 @@ def _last_name(node: ast.expr) -> str:
 
 
 def _owner(node: ast.expr) -> str:
-    """Return the variable in code such as `df.loc[rows]`. Empty if it begins with something else."""
-    while isinstance(node, ast.Attribute | ast.Subscript):
-        node = node.value
-    return node.id if isinstance(node, ast.Name) else ""
+    """Return the variable in code such as `df.loc[rows]` or `groups.get(key)`. Empty: it begins with something else."""
+    while True:
+        match node:
+            case ast.Attribute(owner) | ast.Subscript(owner):
+                node = owner
+            case ast.Call(ast.Attribute(owner, method)) if conventions.takes_part(method):
+                node = owner
+            case _:
+                return node.id if isinstance(node, ast.Name) else ""
 
 
 def _held(node: ast.AST) -> Iterator[str]:

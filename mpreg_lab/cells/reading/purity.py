@@ -49,7 +49,6 @@ def _targets_of(node: ast.AST, modules: frozenset[str]) -> Iterator[ast.expr]:
             is_method = owner is not None and getattr(owner, "id", "") not in modules
             # As if its result were used. Otherwise, any line such as `out.flush()` would count.
             shape = shape_of(node, name_of(function), is_method=is_method)
-            shape = shape._replace(keywords=dict.fromkeys(shape.keywords, True))
             arguments = arguments_of(node)
             yield from (arguments[place] for place in changed_arguments(shape, Certainty.POSSIBLE))
             if owner is not None and change_of_owner(shape).certainty >= Certainty.UNLIKELY:
