@@ -60,7 +60,7 @@ class CallShape(NamedTuple):
         positional: The number of its arguments without a keyword.
         keywords: Its keywords, each with whether the value may be something else than False or None.
         texts: The arguments that are known strings.
-        function: The function itself, if its module is loaded.
+        function: The function itself, if the analyser has looked it up.
     """
 
     name: str

@@ -1,4 +1,12 @@
-"""The names that the code of a function mentions."""
+"""The names that the code of a function mentions, and the variables into which it writes.
+
+Nodes often lack the source of a function, so this reads its instructions:
+
+    def step(n):                   # mentions: grid, with the path ("fill",), and scale
+        grid.fill(n * scale)       # written_by: grid and fill
+
+The judge in `libraries.calls` says which methods write.
+"""
 
 from __future__ import annotations
 
@@ -7,9 +15,11 @@ import functools
 import re
 import sys
 from collections.abc import Iterator
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from types import CodeType
 from typing import Any, NamedTuple
+
+from mpreg_lab.libraries.calls import CallShape, Certainty, change_of_owner
 
 from .texts import names_in, words_in
 
@@ -21,10 +31,6 @@ _IMPORT = ("import_module", "__import__")
 _BY_TEXT = ("eval", "exec", "globals")
 _CONSTANT_USE = re.compile(r"(CALL LOAD_(ATTR|METHOD) )?LOAD_CONST CALL\b|CALL LOAD_CONST (BINARY_SUBSCR|BINARY_OP)")
 ATTRIBUTE = ("LOAD_ATTR", "LOAD_METHOD")
-_WRITING_METHODS = (
-    *("append", "appendleft", "extend", "insert", "add", "update", "setdefault"),
-    *("pop", "remove", "discard", "clear"),
-)
 IS_KNOWN = sys.version_info < (3, 16)
 """Whether the instructions of this Python were checked. Otherwise, code may do more than its readers find."""
 _WITHOUT_MEANING = ("EXTENDED_ARG", "PUSH_NULL", "PRECALL", "NOP", "NOT_TAKEN")
@@ -137,8 +143,9 @@ def written_by(code: CodeType) -> frozenset[str]:
     """
     written: set[str] = set()
     for inner in with_inner(code):
+        discarded = _discarded_calls(inner)
         for chain in chains_in(inner).values():
-            if any(map(_writes, chain)) and any(_is_outer(each, code) for each in chain):
+            if any(_is_outer(each, code) for each in chain) and _writes(chain, discarded):
                 written.update(each.argval for each in chain if type(each.argval) is str)
     return frozenset(written)
 
@@ -189,10 +196,29 @@ def _pool_of(method: dis.Instruction, chains: dict[object, list[dis.Instruction]
     return str(chain[0].argval) if has_only_options and is_called and _is_outer(chain[0], code) else ""
 
 
-def _writes(instruction: dis.Instruction) -> bool:
-    if instruction.opname in ATTRIBUTE:
-        return instruction.argval in _WRITING_METHODS
-    return instruction.opname.startswith(("STORE_", "DELETE_"))
+def _discarded_calls(code: CodeType) -> set[int]:
+    """Return the offsets of the calls whose results are not used."""
+    pairs = pairwise(dis.get_instructions(code))
+    return {each.offset for each, then in pairs if each.opname.startswith("CALL") and then.opname == "POP_TOP"}
+
+
+def _writes(chain: list[dis.Instruction], discarded: set[int]) -> bool:
+    """Whether a chain assigns, deletes, or has a method that may change a container or an array.
+
+    A false alarm has a large variable read for each batch of calls. So an unlikely change does not count.
+    """
+    is_unused = False
+    for each in reversed(chain):
+        if each.opname.startswith(("STORE_", "DELETE_")):
+            return True
+        is_unused |= each.offset in discarded
+        if each.opname in ATTRIBUTE:
+            shape = CallShape(each.argval, is_method=True, is_unused=is_unused)
+            # A special method is called on `super()` or `object`, which only look like variables.
+            if change_of_owner(shape).is_of_items(Certainty.POSSIBLE) and not shape.name.startswith("__"):
+                return True
+            is_unused = False  # This attribute uses the value before it.
+    return False
 
 
 def _is_outer(instruction: dis.Instruction, code: CodeType) -> bool:
