@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from mpreg_lab.libraries.calls import CallShape, Certainty, change_by_method, change_of_first_argument
 from mpreg_lab.libraries.catalog import LIBRARIES
 from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import read_tree
@@ -101,6 +102,29 @@ MAY_LIST = (
 )
 """These may list libraries outside the catalog, because their lists say nothing about calls."""
 PACKAGES = [package for packages in LIBRARIES for package in packages.split()]
+ANALYSERS = ("cells.reading.", "parallel_loops.analysis.", "values.inspection.")
+"""These ask the judge in `libraries/calls.py` what a call changes."""
+OTHER_QUESTIONS = {
+    ("cells.reading.library_calls", "append insert setdefault update"),  # Which calls change a setting?
+    ("cells.reading.places", "append extend insert"),  # Which add words to a command?
+    *(("cells.reading.places", "insert update"), ("cells.reading.tables", "insert update")),  # Words of SQL.
+    ("cells.reading.purity", "next pop setdefault"),  # Which return a part of their object?
+    # Which keep, show or ignore the order of a set?
+    ("cells.reading.set_flow", "add append appendleft insert setdefault"),
+    ("cells.reading.set_flow", "append appendleft extend insert"),
+    ("cells.reading.set_flow", "append extend"),
+    ("cells.reading.set_flow", "difference_update intersection_update update"),
+    ("cells.reading.set_flow", "discard remove"),
+    ("cells.reading.set_flow", "next pop setdefault"),
+    ("parallel_loops.analysis.jumps", "add append"),  # Which note an item as seen?
+    ("parallel_loops.analysis.kept_handles", "add append extend insert update"),  # Which keep a handle for later?
+    ("parallel_loops.analysis.variables", "next sort"),  # Which are finished with a function that they receive?
+    # Which objects of libraries are worth comparing on a node, and which are only scratch pads?
+    ("values.inspection.acted_on", "add append extend insert partial_fit put remove update"),
+    ("values.inspection.acted_on", "clear fit fit_predict fit_transform reset"),
+}
+"""The lists in them that have several mutating names, and answer another question than whether a call changes."""
+FOR_THE_JUDGE = re.compile(r"\b(changes_(container|object|first_argument)|has_harmless_namesake)\b")
 
 
 def listed_libraries(text: str) -> set[str]:
@@ -118,6 +142,30 @@ def listed_libraries(text: str) -> set[str]:
             continue
         if len(libraries := names.intersection(PACKAGES)) > 1:
             found |= libraries
+    return found
+
+
+def is_mutating(name: str) -> bool:
+    if name.startswith("__"):  # Code lists these to find the classes that define them.
+        return False
+    changes_argument = change_of_first_argument(CallShape(name, is_unused=True, positional=1)) is Certainty.CERTAIN
+    return changes_argument or change_by_method(name).certainty >= Certainty.UNLIKELY
+
+
+def listed_mutators(text: str) -> set[str]:
+    """Return the mutating names of each list that has several: of texts, of cases, or of choices in a pattern."""
+    found = set()
+    for node in ast.walk(parse_module(text)):
+        if isinstance(node, ast.Tuple | ast.List | ast.Set | ast.MatchOr):
+            names = [str(each.value) for each in ast.walk(node) if isinstance(each, ast.Constant)]
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
+            names = [name for choices in re.findall(r"\w+(?:\|\w+)+", node.value) for name in choices.split("|")]
+        elif isinstance(node, ast.Call) and getattr(node.func, "attr", "") == "split":
+            names = str(getattr(node.func.value, "value", "")).split()
+        else:
+            continue
+        if len(mutators := {name for name in names if name.isidentifier() and is_mutating(name)}) > 1:
+            found.add(" ".join(sorted(mutators)))
     return found
 
 
@@ -158,6 +206,27 @@ def test_a_list_or_a_pattern_of_libraries_is_found():
     code = 'A = ("numpy", "scipy.io")\nB = r"(h5py|xarray)\\..*"\nC = ("pandas", "DataFrame")\n"Uses PIL and cv2."'
 
     assert listed_libraries(code) == {"numpy", "scipy", "h5py", "xarray"}
+
+
+def test_no_analyser_has_its_own_list_of_mutating_calls():
+    analysers = [module for module in read_tree(ROOT).values() if module.name.startswith(ANALYSERS)]
+    found = {(module.name, names) for module in analysers for names in listed_mutators(module.text)}
+
+    assert found == OTHER_QUESTIONS, "add the name to libraries/conventions.py, and ask libraries/calls.py"
+    assert [module.name for module in analysers if FOR_THE_JUDGE.search(module.text)] == [], "ask libraries/calls.py"
+
+
+def test_a_list_of_mutating_calls_is_found_in_each_form():
+    code = """
+A = (*("append", "get"), *("fill",))
+B = re.compile(r"(fit|step|head)")
+C = "heappush shuffle".split()
+D = ("append", "keys", "items")
+match name:
+    case "clear" | "sort": "Prose may say append and fill."
+"""
+
+    assert listed_mutators(code) == {"append fill", "fit step", "heappush shuffle", "clear sort"}
 
 
 def test_each_library_has_one_entry():
