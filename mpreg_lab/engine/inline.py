@@ -36,6 +36,7 @@ from mpreg_lab.workflow.scheduling.sites import is_one_of_several, site_of
 
 from .calling.invoke import Arguments, Invocation, arguments_of, invoke_async, is_of_function
 from .calling.overhead import overhead_of
+from .calling.watch import Work
 from .driver import Driver
 from .settings.seeds import seed_of
 from .stopwatch import Stopwatch
@@ -149,7 +150,7 @@ class InlineRun:
                 piece = replace(piece, step=replace(step, args=args, kwargs=kwargs))
             wait = None if step.timeout_s is None else partial(self._until_aborted, piece)
             seed = None if step.seed is None else seed_of(step.seed, step.seed_position, step.name)
-            how = Invocation(self._id, step.name, seed)
+            how = Invocation(Work(self._id, step.name), seed)
             value = await invoke_async(function, self._arguments(piece), how, wait, stopwatch)
         except asyncio.CancelledError:
             if (piece.key, piece.attempt) in self._aborted:

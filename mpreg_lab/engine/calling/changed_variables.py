@@ -1,14 +1,21 @@
-"""Warns if steps on a node process change variables of the notebook, of which the node has only copies."""
+"""Warns if steps on a node process change variables of the notebook, of which the node has only copies.
+
+    seen = []
+    parallel_map(lambda item: seen.append(item), items)    # `seen` stays empty.
+
+The variables that the function can reach are compared before and after a call or a batch. `Budget` keeps that cheap.
+"""
 
 from __future__ import annotations
 
 import sys
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
-from mpreg_lab.types import RunId, StepName
+from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, LARGE, Fingerprint, only_references
 from mpreg_lab.values.comparing.parts import DEFAULTS, Part, Parts
 from mpreg_lab.values.comparing.shallow import only_code
@@ -25,26 +32,23 @@ from .changed_copies import with_earlier_changes
 from .check_budget import Budget, is_data
 from .known_functions import Known
 from .library_objects import bound_values, objects_among, watch_objects
+from .watch import Called, Watch, Work
 
 _MOST_RUNS = 16
 _ALL_VARIABLES = "<all>"
 """In `Known.large`: together, the variables of the function take long to read."""
 
 
-def watch_variables(
-    called: Any, known: Known, run: RunId, step: StepName, *, only_sent: bool, with_bound: bool
-) -> Callable[[], None] | None:
-    """Note the variables of a function before a call or a batch. Return what compares them afterwards.
+def watch_variables(work: Work, called: Called) -> Watch | None:
+    """Note the variables of a function before a call or a batch. None: it has none that could change.
 
     Any item may be the only one that changes a variable, so none is left out.
-
-    Args:
-        with_bound: Whether the objects of libraries that the callable binds count too, as a loop's items share them.
     """
-    function = user_function(called)
+    given, known, run = called.function, called.known, work.run
+    function = user_function(given)
     if type(function) is not FunctionType:
         return None
-    if known.changed and step == function.__name__:
+    if known.changed and work.step == function.__name__:
         return None  # Each `call` is a run, and a thousand of them should not have a thousand notices.
     if known.changed and run not in known.changed:
         _changed_in(known, run)
@@ -54,12 +58,14 @@ def watch_variables(
     is_thorough = not calls & (calls - 1)  # The 1st, 2nd, 4th, 8th... time.
     if known.constant_in == run and not is_thorough:
         return None
-    reached, codes = _variables_of(called, partial(_without_data, known, is_thorough), only_sent=only_sent)
+    reached, codes = _variables_of(given, partial(_without_data, known, is_thorough), only_sent=work.copies == "sent")
     warned = known.changed.get(run, ())
     variables = [part for part in reached if _is_watched(part.value) or _is_own_object(part.value)]
     variables = [part for part in variables if part.name not in warned]
     written = {name for code in codes for name in written_by(code)}
-    named = [(part.name, part.value) for part in reached] + list(bound_values(called) if with_bound else ())
+    named = [(part.name, part.value) for part in reached]
+    if work.copies == "all" and work.has_function_of_loop:  # The items of a loop share the objects that it binds.
+        named += bound_values(given)
     used_for_effect = {name for code in codes for name in acted_on(code)}
     if any("fit" in mentions(code).names for code in codes):
         used_for_effect |= only_fitted(codes)
@@ -75,7 +81,20 @@ def watch_variables(
         return None
     check = ChangeCheck({}, process=False).watch(variables, Budget(known.large, written, codes))
     changed_objects = watch_objects(objects, run) if objects else list
-    return lambda: _warn(function, known, run, [change.name for change in check.changes()] + changed_objects())
+    return _ChangedVariables(function, known, run, check, changed_objects)
+
+
+@dataclass
+class _ChangedVariables(Watch):
+    function: FunctionType
+    known: Known
+    run: RunId
+    check: ChangeCheck
+    changed_objects: Callable[[], list[str]]
+
+    def after_last(self) -> None:
+        changed = [change.name for change in self.check.changes()] + self.changed_objects()
+        _warn(self.function, self.known, self.run, changed)
 
 
 def check_within_budget(called: Any, known: Known, code: dict[str, Any]) -> ChangeCheck:

@@ -1,7 +1,10 @@
 """Warns if a step in a node process draws from the node's copy of a random generator of the program.
 
-Other nodes have equal copies, and draw the same numbers. Generators are found in all that a function can reach, such as
-a model, a default or a module. Only a draw counts: many models keep a generator that `predict` does not use.
+    rng = np.random.default_rng(0)
+    parallel_map(lambda _: rng.random(), range(4))    # Two nodes return the same numbers.
+
+Each node has an equal copy. Generators are found in all that a function can reach, such as a model, a default or a
+module. Only a draw counts: many models keep a generator that `predict` does not use.
 """
 
 from __future__ import annotations
@@ -9,9 +12,7 @@ from __future__ import annotations
 import re
 import sys
 import weakref
-from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -32,6 +33,7 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.wrappers import layers_of
 
 from .known_functions import Known
+from .watch import Called, Watch, Work
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
@@ -54,8 +56,9 @@ _first_runs: dict[str, RunId] = {}
 """The run in which this process has first seen each global variable that is a generator."""
 
 
-def watch_draws(function: Any, known: Known, run: RunId, *, is_announced: bool) -> Callable[[], None] | None:
-    """Return what to call in the context of a step after each call of a function. None: nothing needs watching."""
+def watch_draws(work: Work, called: Called) -> Watch | None:
+    """Return a watch for the generators that a function can reach. None: it reaches none."""
+    function, known, run = called.function, called.known, work.run
     if _needs_no_search(known, function, run):
         return None
     arrivals = reducers.arrivals
@@ -64,12 +67,40 @@ def watch_draws(function: Any, known: Known, run: RunId, *, is_announced: bool) 
     known.generators_run = run
     known.generators_function = _weak(function)
     known.arrivals = arrivals
-    if is_announced:
+    if work.copies == "all" and not work.has_function_of_loop:
+        # The notebook has warned of the generators among its variables when it first sent the function.
         found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
     if not found:
         return None
     states = [(each, generator_state(each.generator)) for each in found]
-    return partial(_check, function, states, set(map(id, generators_in_arguments())))
+    return _Draws(function, states, set(map(id, generators_in_arguments())))
+
+
+class _Draws(Watch):
+    """Compares the states of generators after each call, until it has warned.
+
+    Args:
+        of_this_call: The addresses of the generators that were copied for the current call alone.
+    """
+
+    def __init__(self, function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int]) -> None:
+        self._function = function
+        self._states = states
+        self._of_this_call = of_this_call
+
+    def after_each(self, result: Any) -> None:
+        step = current_step()
+        for found, before in self._states:
+            if generator_state(found.generator) == before:
+                continue
+            if id(found.generator) not in self._of_this_call:
+                warn_of_draws(self._function, step.run, found.name)
+            # A single call may use up its own copy.
+            elif _LATER_ITEM.fullmatch(step.step) and not _holds_item(self._function):
+                warn_of_repeats(self._function, step.run)
+            else:
+                continue
+            self._states.clear()
 
 
 def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
@@ -81,21 +112,6 @@ def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
     return known.generators_run == run or (
         known.generators_function is not None and known.generators_function() is function
     )
-
-
-def _check(function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int]) -> None:
-    step = current_step()
-    for found, before in states:
-        if generator_state(found.generator) == before:
-            continue
-        if id(found.generator) not in of_this_call:
-            warn_of_draws(function, step.run, found.name)
-        # A single call may use up its own copy.
-        elif _LATER_ITEM.fullmatch(step.step) and not _holds_item(function):
-            warn_of_repeats(function, step.run)
-        else:
-            continue
-        states.clear()
 
 
 def _holds_item(function: Any) -> bool:

@@ -1,5 +1,10 @@
 """Warns if a step has its own copy of a lock or a semaphore, which therefore limits fewer calls than it should.
 
+    two_at_once = asyncio.Semaphore(2)
+    async def fetch(url):
+        async with two_at_once:    # On three nodes, six calls pass.
+            ...
+
 The locks of `threading` cannot be pickled, but those of asyncio can, and each node makes those of a module anew.
 """
 
@@ -8,7 +13,7 @@ from __future__ import annotations
 import gc
 import itertools
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextvars import ContextVar
 from functools import partial
@@ -18,7 +23,6 @@ from typing import Any
 from weakref import WeakKeyDictionary
 
 from mpreg_lab.engine.program import program
-from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.reducers import CopyWarning
@@ -30,7 +34,7 @@ from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, owner_of, user_function
 
-from .known_functions import Known
+from .watch import Called, Watch, Work
 
 _PACKAGES = ("asyncio", "threading", "anyio", "trio", "aiolimiter")
 _NOUNS = {
@@ -55,12 +59,14 @@ has_own_locks = ContextVar("mpreg_has_own_locks", default=False)
 """Whether the caller has found that no other call shares a lock inside the arguments of the current step."""
 
 
-def watch_locks(given: Any, known: Known, run: RunId | None, *, is_item: bool) -> Callable[[], None] | None:
-    """Return what warns, in the context of a step, of the locks in the copied variables of a callable."""
+def watch_locks(work: Work, called: Called) -> Watch | None:
+    """Return a watch that warns of the locks in the copied variables of a callable. None: it has none."""
+    given, known = called.function, called.known
     function = user_function(given)
     owner = owner_of(given)
     if _is_own_object(function):
         owner, function = function, attribute_of(type(function), "__call__")
+    run = called.run_with_equal_copies(work)
     if type(function) is not FunctionType or not known.without_lock.needs_search(function.__code__, run):
         return None
     bound = [value for layer in layers_of(given) for value in contents_of(layer)[1:]]
@@ -68,9 +74,33 @@ def watch_locks(given: Any, known: Known, run: RunId | None, *, is_item: bool) -
     if not found:
         return None
     # Each item gets the notice, and the first one shows it. Which of them begins first depends on timing.
-    if is_item:
+    if work.step.endswith("]"):
         known.without_lock.count = 0
-    return partial(_warn, given, found)
+    return _CopiedLocks(given, found)
+
+
+def watch_locks_in_arguments(_work: Work, called: Called) -> Watch | None:
+    """Return a watch that calls `warn_of_locks_in`. None: no argument can be a lock, or have one."""
+    arguments = [value for value in (*called.args, *called.kwargs.values()) if type(value) not in _BUILT_IN]
+    return _LocksInArguments(called.function, arguments) if arguments else None
+
+
+class _CopiedLocks(Watch):
+    def __init__(self, given: Any, locks: list[str]) -> None:
+        self._given = given
+        self._locks = locks
+
+    def after_last(self) -> None:
+        _warn(self._given, self._locks)
+
+
+class _LocksInArguments(Watch):
+    def __init__(self, function: Any, arguments: list[Any]) -> None:
+        self._function = function
+        self._arguments = arguments
+
+    def before(self) -> None:
+        warn_of_locks_in(self._function, self._arguments, {})
 
 
 def warn_of_locks_in(function: Any, args: Iterable[Any], kwargs: Mapping[str, Any]) -> None:

@@ -1,5 +1,8 @@
 """Warns if work on a node process draws random numbers without a seed that earlier work has set for it.
 
+    cluster.submit(np.random.seed, 0).result()
+    cluster.submit(simulate).result()    # In plain Python, it would draw the numbers of that seed.
+
 A seed ends with its work: see `fresh_generators`. Most work seeds only for itself, so a later draw alone proves
 nothing. A seed counts as meant for the drawing work in these cases:
 
@@ -14,18 +17,15 @@ The generators are read around a call or a batch, and only if it may set a seed 
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping
 from dataclasses import dataclass
 from types import FrameType
 from typing import Any
-
-import msgspec
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings.seeds import is_any_step_seeded
 from mpreg_lab.protocol.messages import LeftSeeds
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, POLARS
-from mpreg_lab.types import RunId, StepName
+from mpreg_lab.types import RunId
 from mpreg_lab.values.copies.differences import unwrapped
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.values.inspection.libraries import imported
@@ -34,24 +34,10 @@ from mpreg_lab.workflow.steps.wrappers import name_of
 
 from . import polars_seeds, seed_watch
 from .fresh_generators import has_lasting_seed, is_polars_undrawn, renewals
-from .generators import seeded_by_running_steps
+from .generators import named_generators, seeded_by_running_steps
 from .known_functions import Known
 from .seeded_imports import mark_of
-
-
-class SeedsOfWork(msgspec.Struct):
-    """What a node and the guards of a call or a batch tell each other about seeds.
-
-    Attributes:
-        earlier: See `Call.earlier_seeds`.
-        is_in_cell: Whether it is a line of a cell, which has its own warnings about the seeds that it sets.
-        left: See `CallReturned.seeds`.
-    """
-
-    earlier: Mapping[str, StepName] | None
-    is_item: bool
-    is_in_cell: bool
-    left: LeftSeeds | None = None
+from .watch import Called, SeedsOfWork, Watch, Work
 
 
 @dataclass
@@ -74,25 +60,27 @@ class _Seed:
 _latest: dict[str, _Seed] = {}
 
 
-def watch_ended_seeds(
-    work: SeedsOfWork, function: Any, known: Known, run: RunId, named: frozenset[str]
-) -> EndedSeeds | None:
-    """Return a watch for some work. None: it needs none.
+def watch_ended_seeds(work: Work, called: Called) -> Watch | None:
+    """Return a watch for some work. None: it can neither set a seed nor miss one."""
+    seeds, known, run = work.seeds, called.known, work.run
+    if seeds is None:
+        return None
+    named = named_generators(called, run)
+    # Code need not show its seed, so a function is also watched until it has made a single call without one.
+    may_seed = (named and known.own_seeds_in != run) if seeds.is_item else (named or known.may_hide_seed)
+    may_miss = seeds.earlier or (_latest and any(seed.is_unused for seed in _latest.copy().values()))
+    # Work with a seed of polars ends that of an import.
+    if (may_seed and not seeds.is_in_cell) or may_miss or polars_seeds.state.module:
+        return _EndedSeeds(seeds, called.function, known, run, named)
+    return None
+
+
+class _EndedSeeds(Watch):
+    """Watches the global generators during a call or a batch.
 
     Args:
         named: The generators whose seeding functions the code of the function names.
     """
-    # Code need not show its seed, so a function is also watched until it has made a single call without one.
-    may_seed = (named and known.own_seeds_in != run) if work.is_item else (named or known.may_hide_seed)
-    may_miss = work.earlier or (_latest and any(seed.is_unused for seed in _latest.copy().values()))
-    # Work with a seed of polars ends that of an import.
-    if (may_seed and not work.is_in_cell) or may_miss or polars_seeds.state.module:
-        return EndedSeeds(work, function, known, run, named)
-    return None
-
-
-class EndedSeeds:
-    """Watches the global generators during a call or a batch. See `watch_ended_seeds`."""
 
     def __init__(self, work: SeedsOfWork, function: Any, known: Known, run: RunId, named: frozenset[str]) -> None:
         self._work = work
@@ -102,24 +90,24 @@ class EndedSeeds:
         self._named = named
         self._loop = (run, id(known)) if work.is_item else None
         self._thread = runtime.current_thread()
-        self._renewals = renewals.copy()
-        self._marks = _marks()
-        self._were_set = set(GLOBAL_GENERATORS) if is_any_step_seeded() else seed_watch.set_under_open_watches()
-        """The generators whose changes need not be draws without a seed. Other threads count too."""
-        self._were_set |= seeded_by_running_steps()
         self._is_seeded: dict[str, bool] = {}
         """For each generator that the work has set, whether the last call was a fixed seed."""
         self._helpers: dict[str, str] = {}
         self._missed: dict[str, str] = {}
         self._polars = polars_seeds.use_by(function, known, run)
 
-    def start(self) -> None:
-        """Notice the calls that set a generator."""
+    def before(self) -> None:
+        """Note the generators, and notice the calls that set one."""
+        self._renewals = renewals.copy()
+        self._marks = _marks()
+        self._were_set = set(GLOBAL_GENERATORS) if is_any_step_seeded() else seed_watch.set_under_open_watches()
+        """The generators whose changes need not be draws without a seed. Other threads count too."""
+        self._were_set |= seeded_by_running_steps()
         seed_watch.listeners.add(self._note_call)
         for each in seed_watch.patches.values():
             each.hold(self, waits=False)
 
-    def stop(self) -> None:
+    def close(self) -> None:
         """Note what the work has done, before its seeds end. It may be called again."""
         if self._note_call not in seed_watch.listeners:
             return
@@ -140,9 +128,9 @@ class EndedSeeds:
             self._note_draw(name)
         self._note_seeds(seeded, is_used=not seeded.isdisjoint(drawn))
 
-    def warn(self) -> None:
-        """Stop, and warn of a missed seed. Call it in the context of a step."""
-        self.stop()
+    def after_last(self) -> None:
+        """Close the watch, and warn of a missed seed."""
+        self.close()
         function = unwrapped(self._function)
         if self._polars.draws:
             polars_seeds.warn_of_import(function)

@@ -1,6 +1,12 @@
 """Calls the function of a step: its arguments, the call, the copy of its result, and its failure.
 
-All engines use these functions, so that a step behaves the same everywhere.
+All engines use these functions, so that a step behaves the same everywhere. This is the step `total = sum(rows)`:
+
+    how = Invocation(Work(run, "total"), variables=copy_context())
+    total = invoke(sum, arguments_of((Ref("rows"),), {}, results.get), how, False, None)
+
+The function gets copies, and its result is copied too if anything else can still change it. The watches of the work
+run around the call: see `watches.py`. If the function raises, `reportable` removes our frames from the traceback.
 """
 
 from __future__ import annotations
@@ -12,7 +18,6 @@ import reprlib
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Collection
-from contextlib import AbstractContextManager, nullcontext
 from contextvars import Context, ContextVar
 from functools import partial
 from typing import Any, NoReturn
@@ -24,7 +29,7 @@ from mpreg_lab.engine.settings.caller_context import awaited_in
 from mpreg_lab.engine.settings.seeds import Seed, call_seeded, enter_async
 from mpreg_lab.engine.stopwatch import Stopwatch
 from mpreg_lab.errors import RemoteError
-from mpreg_lab.types import RunId, StepName
+from mpreg_lab.types import StepName
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo, copied, copied_arguments, copied_result, has_other_holders
 from mpreg_lab.values.copies.differences import check_arguments, received
 from mpreg_lab.values.packing.error_pickling import message_of
@@ -37,15 +42,12 @@ from mpreg_lab.workflow.steps.blocks import AFTER, without_waits
 from mpreg_lab.workflow.steps.step_options import hint_for_argument
 from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 
-from .copied_locks import warn_of_locks_in
-from .ended_seeds import SeedsOfWork
 from .foreign_clients import remedy_for
-from .guards import Copies, Guards
 from .interrupt import interruptible
 from .loop_items import note_on_item
 from .notebook_needs import NO_DEBUGGER, is_end_of_debugger
-from .ownership import Ownership
-from .step_watch import StepWatch
+from .watch import FAILED, Work
+from .watches import Watches
 
 Arguments = tuple[Any, dict[str, Any]]
 """The positional and keyword arguments, from `arguments_of` or `Payload.arguments`."""
@@ -62,21 +64,13 @@ class Invocation(msgspec.Struct):
     Attributes:
         variables: The context variables of the function. None, only for `invoke_async`: those of the current task.
         share: Whether the result is returned without a copy.
-        watched: See `Call.watched`.
-        check: Is called with the result, in the context of the step.
     """
 
-    run: RunId
-    step: StepName
+    work: Work
     seed: Seed | None = None
     variables: Context | None = None
     share: bool = False
-    copies: Copies = "none"
     capture: Capture | None = None
-    watched: tuple[str, ...] = ()
-    check: Callable[[Any], None] | None = None
-    ownership: Ownership | None = None
-    seeds: SeedsOfWork | None = None
 
 
 def arguments_of(args: tuple[Any, ...], kwargs: Any, result_of: Callable[[StepName], Any] | None) -> Arguments:
@@ -113,19 +107,16 @@ def invoke(
     called = args[0] if is_sent else function
     if kwargs:
         function = chunks.adapted(function, kwargs, _packed, is_sent)
-    watch = None
-    if how.watched:
-        watch = StepWatch(called, how.watched, how.copies, how.ownership)
-        function = watch.around(function)
+    work = how.work
+    watches = Watches(work, called, args[1:] if is_sent else args, kwargs)
+    function = watches.around(function)
     if how.seed is not None:
         function = partial(call_seeded, function, how.seed, True)
-    guards = Guards(called, how.run, how.step, how.copies, how.seed is not None, seeds=how.seeds)
     stopwatch = variables.run(current_stopwatch)
     stopwatch.takes_turns = how.seed is not None
+    value = FAILED
     try:
-        variables.run(guards.begin)
-        if watch is not None:
-            variables.run(watch.begin, guards)
+        watches.before(variables)
         stopwatch.start()
         if interrupt_key is None:
             value = variables.run(function, *args, **kwargs)
@@ -136,12 +127,11 @@ def invoke(
         raise
     finally:
         stopwatch.stop()
-        guards.end()
-        check_arguments(called, how.run, how.step)
-        _check(guards, variables)
-    if how.check is not None:
-        _check_result(how, value)
-    del arguments, args, kwargs, called, guards  # Otherwise, `copied_result` would copy a result that is an argument.
+        watches.close()
+        check_arguments(called, work.run, work.step)
+        watches.after_each(variables, value)
+        watches.after_last(variables)
+    del arguments, args, kwargs, called, watches  # Otherwise, `copied_result` would copy a result that is an argument.
     if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)
@@ -165,7 +155,8 @@ async def invoke_async(
     if kwargs and AFTER in kwargs:
         kwargs = without_waits(kwargs)
     variables = how.variables
-    guards = Guards(function, how.run, how.step, how.copies, takes_turns=False, is_async=True, seeds=how.seeds)
+    work = how.work
+    watches = Watches(work, function, args, kwargs, is_async=True)
     stopwatch = stopwatch or current_stopwatch()
     if (seed := how.seed) is not None:
         if variables is not None:
@@ -174,57 +165,32 @@ async def invoke_async(
             enter_async(seed)
         else:
             function = partial(call_seeded, function, seed, False)
+    value = FAILED
     try:
-        guards.begin()
-        if variables is None:
-            warn_of_locks_in(function, args, kwargs)
-        else:
-            variables.run(warn_of_locks_in, function, args, kwargs)
-        compare = None
-        files: AbstractContextManager[None] = nullcontext()
-        if how.watched and variables is not None:
-            watch = StepWatch(function, how.watched, how.copies, how.ownership)
-            variables.run(watch.begin, guards)
-            compare = watch.note_arguments(args, kwargs)
-            files = watch.noting_files(variables)
-        adapted = chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function
+        watches.before(variables)
+        adapted = watches.around(chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function)
         stopwatch.start()
-        value = adapted(*args, **kwargs)
-        if inspect.isawaitable(value):
+        returned = adapted(*args, **kwargs)
+        if inspect.isawaitable(returned):
             if variables is not None:
-                value = awaited_in(variables, value)
-            with files:
-                value = await (value if wait is None else wait(value))
-        stopwatch.stop()
-        if compare is not None and variables is not None:
-            variables.run(compare, value)
+                returned = awaited_in(variables, returned)
+            returned = await (returned if wait is None else wait(returned))
+        value = returned
     except BaseException as error:
         _raised_by_function.set(id(error))
         raise
     finally:
         stopwatch.stop()
-        guards.end()
-        check_arguments(function, how.run, how.step)
-        _check(guards, variables)
-    if how.check is not None:
-        _check_result(how, value)
-    del arguments, args, kwargs, compare  # as in `invoke`
+        watches.close()
+        check_arguments(function, work.run, work.step)
+        if variables is not None:  # Only nodes have copies to compare, and they pass variables.
+            watches.after_each(variables, value)
+            watches.after_last(variables)
+    del arguments, args, kwargs, returned, watches  # as in `invoke`
     if how.share or type(value) in IMMUTABLE:
         return value
     is_held = has_other_holders(value)
     return (how.capture and how.capture(value, is_held)) or copied_result(value)
-
-
-def _check(guards: Guards, variables: Context | None) -> None:
-    for check in (guards.after_each, guards.after_last):
-        if check is not None and variables is not None:  # Only nodes have copies, and they pass variables.
-            variables.run(check)
-
-
-def _check_result(how: Invocation, value: Any) -> None:
-    check, how.check = how.check, None  # It refers to the arguments.
-    if check is not None and how.variables is not None:
-        how.variables.run(check, value)
 
 
 def is_of_function(error: BaseException) -> bool:

@@ -1,4 +1,4 @@
-"""What the guards remember about functions, because searching one takes longer than a brief call."""
+"""What the watches remember about functions, because searching one takes longer than a brief call."""
 
 from __future__ import annotations
 

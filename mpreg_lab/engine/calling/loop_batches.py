@@ -1,4 +1,4 @@
-"""What the cache must know about the argument with which a `%%mpreg_parallel` loop calls its work."""
+"""What the cache and the watches must know about the work of a `%%mpreg_parallel` loop, and about its argument."""
 
 from __future__ import annotations
 
@@ -7,6 +7,14 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.engine.settings.library_values import Assigned
+
+CHECKS_ITSELF = "_mpreg_checks_itself"
+"""The attribute that marks such a function as `is_checked` finds."""
+
+
+def is_checked(function: Any) -> bool:
+    """Whether a function finds its own changes, and its caller acts on them: see `parallel_loops/worker`."""
+    return type(function) is FunctionType and CHECKS_ITSELF in function.__dict__
 
 
 class LoopBatch(ABC):

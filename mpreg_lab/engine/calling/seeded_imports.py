@@ -1,5 +1,8 @@
 """Observes which global random generators an import seeds in a node process, and warns of draws from them.
 
+    import study    # It calls np.random.seed(0).
+    parallel_map(study.simulate, range(100))
+
 Each node imports the module itself, so all of them draw the same numbers. The calls that seed are reported by
 `seed_watch`: during imports, and from then on only if an import has set a seed. PyTorch shows its seed itself.
 """
@@ -10,10 +13,9 @@ import linecache
 import os
 import sys
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from functools import partial
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -26,6 +28,7 @@ from mpreg_lab.values.copies.differences import warn_of_draws
 from mpreg_lab.values.inspection.libraries import imported, is_library
 
 from . import polars_seeds, seed_watch
+from .watch import Called, Watch, Work
 
 _REPORTED = [name for name, generator in GLOBAL_GENERATORS.items() if generator.place is not None]
 
@@ -96,23 +99,28 @@ def has_seed_of_import(name: str) -> bool:
     return name in _reseeded and _reseeded[name].mark == mark_of(name)
 
 
-def watch_draws_after_imports(function: Any) -> Callable[[], None]:
-    """Return what to call in the context of a step after some calls of a function, which may make such an import."""
+def watch_draws_after_imports(_work: Work, called: Called) -> Watch:
+    """Return a watch for draws from the seed of an import. The calls themselves may make that import."""
     for name, known in _reseeded.copy().items():
         if known.mark == mark_of(name):
             _seeded[name] = known
-    return partial(_check, function, {name: _read(name, each.origin) for name, each in _seeded.copy().items()})
+    return _DrawsAfterImports(called.function)
 
 
-def _check(function: Any, at_start: dict[str, _Seeded]) -> None:
-    for name, after_import in _seeded.copy().items():
-        if name not in _REPORTED and _seeds_of(name) != after_import.seeds:
-            continue
-        before = at_start.get(name, after_import)
-        now = _read(name, before.origin)
-        step = current_step()
-        if now.mark != before.mark and now.seeds == before.seeds and step.seed is None:
-            warn_of_draws(function, step.run, before.origin)
+class _DrawsAfterImports(Watch):
+    def __init__(self, function: Any) -> None:
+        self._function = function
+        self._at_start = {name: _read(name, each.origin) for name, each in _seeded.copy().items()}
+
+    def after_last(self) -> None:
+        for name, after_import in _seeded.copy().items():
+            if name not in _REPORTED and _seeds_of(name) != after_import.seeds:
+                continue
+            before = self._at_start.get(name, after_import)
+            now = _read(name, before.origin)
+            step = current_step()
+            if now.mark != before.mark and now.seeds == before.seeds and step.seed is None:
+                warn_of_draws(self._function, step.run, before.origin)
 
 
 def _note_seed(name: str, origin: str) -> None:

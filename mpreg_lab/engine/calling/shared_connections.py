@@ -1,22 +1,30 @@
-"""Warns if steps on several threads use one connection or open file at the same time, which can mix up their data."""
+"""Warns if steps on several threads use one connection or open file at the same time, which can mix up their data.
+
+    cursor = database.cursor()
+    def total(customer):
+        cursor.execute(QUERY, [customer])
+        return cursor.fetchone()    # Another thread may have executed its query in between.
+
+A running call registers the connections that its function can reach. It warns if another call has registered one of
+them, unless the function also reaches a lock.
+"""
 
 from __future__ import annotations
 
 import io
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from functools import partial
 from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.differences import warn_once
 from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
-from .known_functions import Known
+from .watch import Called, Watch, Work
 
 _MOST_HELPERS = 50
 _LOCKS = ("lock", "RLock", "Semaphore", "BoundedSemaphore", "Condition")
@@ -26,9 +34,11 @@ _users: dict[int, list[object]] = {}
 _lock = runtime.Lock()
 
 
-def use_connections(given: Any, known: Known, run: RunId | None) -> Callable[[], None] | None:
-    """Note that a call begins. Return a function to call when it has ended. None: it reaches no connection."""
+def watch_connections(work: Work, called: Called) -> Watch | None:
+    """Register the connections of a function until the watch is closed. None: it reaches no connection."""
+    given, known = called.function, called.known
     function = user_function(given)
+    run = called.run_with_equal_copies(work)
     if type(function) is not FunctionType or not known.without_connection.needs_search(function.__code__, run):
         return None
     owner = next((each.__self__ for each in layers_of(given) if type(each) is MethodType), None)
@@ -36,7 +46,7 @@ def use_connections(given: Any, known: Known, run: RunId | None) -> Callable[[],
     if not found:
         return None
     known.without_connection.count = 0
-    call = object()
+    call = _UsedConnections(found)
     with _lock:
         shared = [found[address] for address in found if address in _users]
         for address in found:
@@ -50,17 +60,21 @@ def use_connections(given: Any, known: Known, run: RunId | None) -> Callable[[],
                 "the steps with limit(1)",
             )
     except BaseException:  # The warning is an error.
-        _release(call, found)
+        call.close()
         raise
-    return partial(_release, call, found)
+    return call
 
 
-def _release(call: object, found: dict[int, Any]) -> None:
-    with _lock:
-        for address in found:
-            _users[address].remove(call)
-            if not _users[address]:
-                del _users[address]
+class _UsedConnections(Watch):
+    def __init__(self, found: dict[int, Any]) -> None:
+        self._found = found
+
+    def close(self) -> None:
+        with _lock:
+            for address in self._found:
+                _users[address].remove(self)
+                if not _users[address]:
+                    del _users[address]
 
 
 def _connections(function: FunctionType, owner: object) -> dict[int, tuple[str, object, str]]:

@@ -1,13 +1,25 @@
-"""Watches a step of a workflow cell on its node, and adds its findings to its output."""
+"""Watches a step of a workflow cell on its node, and adds its findings to its output.
+
+The translation of a cell judges calls by their code and their names, which can miss a change:
+
+    model = build()
+    tune(model)         # It changes `model`, but nothing in its code shows that.
+    score = rate(model)
+
+So the node compares what the step can change: its arguments, its variables and the state of the process. It also notes
+which objects the result shares with the arguments, and which files the step uses. The other watches would warn at this
+point. This one only reports `Findings`, because only the cell knows whether a later line depends on a change.
+"""
 
 from __future__ import annotations
 
 import gc
+import inspect
 import operator
 import sys
-from collections.abc import Callable, Collection, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
-from contextvars import Context, copy_context
+from collections.abc import Callable, Collection, Mapping
+from contextlib import ExitStack, suppress
+from contextvars import copy_context
 from functools import cached_property, partial
 from types import FunctionType
 from typing import Any
@@ -67,36 +79,46 @@ from mpreg_lab.workflow.steps.wrappers import name_of, owner_of, user_function, 
 from .change_check import Change, ChangeCheck
 from .changed_copies import with_earlier_changes
 from .changed_variables import check_within_budget
-from .guards import Copies, Guards
-from .known_functions import known_of
+from .fresh_generators import end_seeds
 from .many_links import MOST_LINKS, joined_links, unsearched_links
 from .ownership import Ownership
 from .seed_watch import SeedWatch
+from .watch import Called, Watch, Work
 
 _OWN_KEYWORDS = (ALIASES, GENERATORS, STAGES, UNLESS_SEEDED, WHOLE)
 
 
-class StepWatch:
-    """Watches one call of a function, or the calls of a batch. Use it in the context of their steps.
+def watch_step(work: Work, called: Called) -> Watch:
+    """Return a watch that reports what the cell has asked for: see `findings.EVERYTHING`."""
+    return StepWatch(work, called)
 
-    Args:
-        called: The function of the user.
-        watched: See `findings.EVERYTHING`.
-        ownership: Says which arguments need no comparison, and learns of the result.
-    """
 
-    def __init__(
-        self, called: Any, watched: Collection[str], copies: Copies, ownership: Ownership | None = None
-    ) -> None:
-        self._ownership = ownership or Ownership()
-        self._ownership.has_variables = body_of(called) is not None and type(called.args[1]) is tuple
+def watch_files(work: Work, called: Called) -> Watch | None:
+    """Return a watch that only reports the files of each call. None: the loop has not asked for them."""
+    return StepWatch(work, called) if has_only_files(work.asked) else None
+
+
+def has_only_files(asked: Collection[str]) -> bool:
+    """Whether a node is asked to report the files of a call, and to compare nothing."""
+    return FILES in asked and PROCESS not in asked
+
+
+class StepWatch(Watch):
+    """Compares the arguments around each call, and the variables and the process around all calls."""
+
+    def __init__(self, work: Work, called: Called) -> None:
+        function = called.function
+        self._ownership = work.ownership or Ownership()
+        self._ownership.has_variables = body_of(function) is not None and type(function.args[1]) is tuple
         self._ownership.is_linked = False  # Until a link is reported.
-        self._called = called
-        self._owner = owner_of(called)
-        self._watched = watched
-        self._files = StepFiles(watched) if FILES in watched else None
-        self._has_only_files = FILES in watched and PROCESS not in watched
-        self._has_copies = copies != "none"
+        self._called = function
+        self._known = called.known
+        self._is_async = called.is_async
+        self._owner = owner_of(function)
+        self._watched = work.asked
+        self._files = StepFiles(work.asked) if FILES in work.asked else None
+        self._has_only_files = has_only_files(work.asked)
+        self._has_copies = work.copies != "none"
         self._noted: tuple[ChangeCheck, ProcessMarks] | None = None
         self._names: set[str] = set()
         self._variables: dict[str, Any] = {}
@@ -119,18 +141,14 @@ class StepWatch:
         vars(copy).update(vars(caller))
         return copy
 
-    def begin(self, guards: Guards) -> None:
-        """Note the variables of the function, and the process. In a cell, `end` replaces the guards' check of them."""
+    def before(self) -> None:
+        """Note the variables of the function, and the process."""
         if self._has_only_files:
             return
-        if WARNS in self._watched and guards.after_last is not None:
-            guards.after_last = partial(self._end_before, guards.after_last)
-        else:
-            guards.check_at_end(self.end)
         # The object of a method is compared like an argument.
         code = self._called if self._owner is None else only_code(user_function(self._called)).references
         if WARNS in self._watched:  # Reading a dict of 100,000 lists around each step of a job takes 0.2 s.
-            check = check_within_budget(self._called, known_of(self._called), {name_of(self._called): code})
+            check = check_within_budget(self._called, self._known, {name_of(self._called): code})
         else:
             # The other items of a fan-out will have the same variables.
             read = LastingFingerprints(keeper=BRIEFLY) if _is_item() else None
@@ -140,10 +158,10 @@ class StepWatch:
             self._variables = variables_in(check.parts)
         self._noted = check, ProcessMarks(generators=())
         self._settings = CallSettings()
-        guards.watch_seeds(self._seeds)
+        self._seeds.start()
 
-    def end(self) -> None:
-        """Report the changes since `begin`. A batch also does so after each failure."""
+    def after_last(self) -> None:
+        """Report the changes since `before`."""
         if self._noted is None:
             return
         check, process = self._noted
@@ -162,26 +180,18 @@ class StepWatch:
             states = present_states(left) + tuple([(name, b"") for name in sorted(seeds.active - left)])
         self._report((), (), changes, states=states)
 
-    def _end_before(self, check: Callable[[], None]) -> None:
-        self.end()
-        check()
+    def close(self) -> None:
+        self._seeds.stop()
+        if were_set := self._seeds.were_set:
+            end_seeds(were_set)
 
     def around(self, function: Callable[..., Any]) -> Callable[..., Any]:
         """Return a function that also watches the arguments of each call."""
+        if self._is_async:
+            return partial(_await_watched, function, self, self._files)
         if self._files is not None:
             function = partial(self._with_own_warnings(_call_with_files), function, self._files)
         return function if self._has_only_files else partial(_call_watched, function, self)
-
-    @contextmanager
-    def noting_files(self, variables: Context) -> Iterator[None]:
-        """Note the files of an async call, which runs in a context of its own."""
-        with ExitStack() as stack:
-            if self._files is not None:
-                watching = self._files.watching()
-                variables.run(watching.__enter__)
-                stack.callback(variables.run, _report_files, self._files)
-                stack.callback(variables.run, watching.__exit__, None, None, None)
-            yield
 
     def _call(self, function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> Any:
         """Call the function, and note what it does with the global generators and its settings."""
@@ -348,6 +358,26 @@ def _call_with_files(function: Callable[..., Any], files: StepFiles, /, *args: A
     finally:  # A step that has come too early often fails.
         stopwatch.stop()
         _report_files(files)
+
+
+@wrapper
+async def _await_watched(
+    function: Callable[..., Any], watch: StepWatch, files: StepFiles | None, /, *args: Any, **kwargs: Any
+) -> Any:
+    compare = watch.note_arguments(args, kwargs)
+    stopwatch = current_stopwatch()
+    with ExitStack() as stack:
+        if files is not None:
+            stack.callback(_report_files, files)
+            stack.enter_context(files.watching())
+        stopwatch.start()
+        result = function(*args, **kwargs)
+        if inspect.isawaitable(result):
+            result = await result
+    stopwatch.stop()
+    if compare is not None:
+        compare(result)
+    return result
 
 
 def _report_files(files: StepFiles) -> None:

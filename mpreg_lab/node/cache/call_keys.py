@@ -40,8 +40,9 @@ from mpreg_lab.workflow.model import Ref, follow, substitute
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.blocks import AFTER, ALIASES, PASSED_ON, STANDS_FOR, UNLESS_SEEDED, WHOLE
 from mpreg_lab.workflow.steps.text import whole
+from mpreg_lab.workflow.steps.wrappers import parameter_names
 
-from .key_parts import SETTINGS, key_argument, key_parts, name_of, parameter_names
+from .key_parts import SETTINGS, key_argument, key_parts, name_of
 from .shared_arguments import SharedArguments
 from .unchanged_parts import UnchangedParts
 

@@ -22,8 +22,7 @@ from weakref import WeakKeyDictionary
 
 from msgspec.structs import replace
 
-from mpreg_lab.engine.calling.guards import is_checked
-from mpreg_lab.engine.calling.loop_batches import LoopBatch
+from mpreg_lab.engine.calling.loop_batches import LoopBatch, is_checked
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.key_settings import settings_in_earlier_key
 from mpreg_lab.protocol.messages import Caching, Call

@@ -5,10 +5,10 @@ from __future__ import annotations
 import functools
 import linecache
 import textwrap
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from datetime import date
 from os import PathLike
-from types import CodeType, FunctionType
+from types import CodeType
 from typing import Any
 
 from mpreg_lab.protocol.lookups import KeyArgument, KeyPart
@@ -53,14 +53,6 @@ def name_of(part: Part) -> str:
     if part.attribute != CODE and part.name.startswith("the "):
         return whole(part.name)
     return whole(f"`{part.name}`")
-
-
-def parameter_names(function: Any, count: int) -> list[str]:
-    """Return the names of the first positional arguments of a function in reasons."""
-    names: Sequence[str] = ()
-    if type(function) is FunctionType:
-        names = function.__code__.co_varnames[: function.__code__.co_argcount]
-    return [f"argument `{names[i]}`" if i < len(names) else f"argument {i + 1}" for i in range(count)]
 
 
 def key_argument(

@@ -3,7 +3,7 @@
 Each call is still a step, with its own name, output and outcome. Successes with small results are reported together.
 
 The first call is made like any step, unless this process has just run a batch of the same loop (`LatestLoop`). The
-others run in the *quick loop*, each with its own arguments, settings and seed, and with the `Guards` of a single call.
+others run in the *quick loop*, each with its own arguments, settings and seed, under one list of `Watches` for all.
 A call stays in its batch but goes through `Caller.call` if it uses the cache, if the node is short of memory, or if the
 call before it has changed the state of the process. So does one whose arguments are more than plain data, unless it
 belongs to a fan-out of a cell, where watching each call by itself would take milliseconds.
@@ -26,12 +26,11 @@ from typing import Any, overload
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
-from mpreg_lab.engine.calling.guards import Guards
 from mpreg_lab.engine.calling.interrupt import interruptible_on
 from mpreg_lab.engine.calling.invoke import Arguments, end_child
 from mpreg_lab.engine.calling.overhead import overhead_of
-from mpreg_lab.engine.calling.step_watch import StepWatch
 from mpreg_lab.engine.calling.usage import FILLING_S
+from mpreg_lab.engine.calling.watches import Watches
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
@@ -403,7 +402,8 @@ def _make_quick_calls(
     # Only watches and slow copies set marks. Without them, an item has no overhead.
     notable_s = MEASURED_S if entered.watched or with_arguments or copies is not None else filling_s
     following: int | None = position
-    guards = after_each = after_last = None
+    watches = None
+    checks_each = False
     try:
         while True:  # Python 3.11 does not optimise a running loop that has a condition.
             at = following
@@ -429,22 +429,11 @@ def _make_quick_calls(
                     each_variables = context.enter_each(prepared)
                 variables = next(each_variables)
                 variables.run(set_step, (run, steps[at], 1, node, printed))
-                if guards is None:
-                    guards = Guards(
-                        called,
-                        run,
-                        steps[at],
-                        caller.copies(job, entered),
-                        takes_turns=turn is not None,
-                        seeds=job.seeds,
-                    )
-                    if entered.watched:
-                        watch = StepWatch(called, entered.watched, caller.copies(job, entered))
-                        function = watch.around(function)
-                        variables.run(watch.begin, guards)
-                    after_each = guards.after_each
-                    after_last = guards.after_last
-                    variables.run(guards.begin)
+                if watches is None:
+                    watches = Watches(caller.work_of(job, entered), called, (), no_keywords)
+                    function = watches.around(function)
+                    checks_each = watches.checks_each
+                    watches.before(variables)
                 item = items[at]
                 if with_arguments and at in with_arguments:
                     args, kwargs = caller.arguments_in_batch(job, with_arguments[at], given)
@@ -475,10 +464,10 @@ def _make_quick_calls(
                         turn.end()
                     if has_objects:
                         check_arguments(called, run, steps[at])
-                    if not is_ours and after_last is not None:  # A failure can end the batch.
-                        variables.run(after_last)
-                if after_each is not None:
-                    variables.run(after_each)
+                    if not is_ours:  # A failure can end the batch.
+                        watches.after_last(variables)
+                if checks_each:
+                    watches.after_each(variables, value)
                 ended_s = now()
                 if len(_forks) != forks:
                     end_child(None)
@@ -486,8 +475,8 @@ def _make_quick_calls(
                 following = next(todo, None)
                 is_last = following is None or following in others or memory.is_tight
                 has_changes = state is not None and state.has_changes()
-                if after_last is not None and (is_last or has_changes or job.dropped):
-                    variables.run(after_last)
+                if is_last or has_changes or job.dropped:
+                    watches.after_last(variables)
                 is_plain = not holding or (run, steps[at], 1) not in holding
                 if (ran_s := ended_s - began_s) >= notable_s:
                     if (overhead := overhead_of(stopwatch, began_s, ended_s)) is not None:
@@ -535,8 +524,8 @@ def _make_quick_calls(
         job.meter = meter
         if turn is not None:
             turn.end()
-        if guards is not None:
-            guards.end()
+        if watches is not None:
+            watches.close()
         caller.leave(job, entered)
 
 
@@ -588,7 +577,7 @@ class _Copies:
     def _copied(self, memo: StepMemo, item: Item, first: tuple[Any, ...]) -> Arguments:
         if self._bound is not None:
             first = (self._bound.copy_of(self._called, memo),)
-            # The guards of the batch watch those of the original, from which nothing draws.
+            # The watches of the batch see those of the original, from which nothing draws.
             memo.bound_generators = self._bound.generator_count
         if self._repeated is not None and type(item) is ToCopy:
             self._repeated.begin_copy(memo, item)

@@ -17,9 +17,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.copied_locks import has_own_locks, is_serial, warn_of_locks_in
-from mpreg_lab.engine.calling.ended_seeds import SeedsOfWork
 from mpreg_lab.engine.calling.fresh_generators import begin_work, end_work
-from mpreg_lab.engine.calling.guards import Copies
 from mpreg_lab.engine.calling.import_times import take_import_s
 from mpreg_lab.engine.calling.invoke import (
     Arguments,
@@ -31,6 +29,7 @@ from mpreg_lab.engine.calling.invoke import (
     reportable,
 )
 from mpreg_lab.engine.calling.ownership import Ownership
+from mpreg_lab.engine.calling.watch import Copies, SeedsOfWork, Work
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with, reclaim_streams
 from mpreg_lab.engine.program import program
@@ -47,7 +46,6 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.node.cache.cache import Cache
 from mpreg_lab.node.functions import Function
-from mpreg_lab.node.loops.changed_arguments import Called, watch_changes
 from mpreg_lab.node.loops.copy_costs import costs_of, notice_of_copies
 from mpreg_lab.node.loops.latest_loop import LatestLoop
 from mpreg_lab.node.loops.loaded_blocks import LoadedBlocks
@@ -191,7 +189,7 @@ class Caller:
             if call.is_job and call.seed is None:  # A seed holds only for this thread.
                 called = self._call_on_loop
             value = invoke(called, self._arguments(job, call, function, printed, cached, how), how, is_sent, attempt)
-            return self.returned(job, call, value, began_s, printed, cached, how.ownership)
+            return self.returned(job, call, value, began_s, printed, cached, how.work.ownership)
         except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the thread
             return self.raised(job, call, error, began_s, printed, cached, is_ours=not is_of_function(error))
         finally:
@@ -216,7 +214,7 @@ class Caller:
             if cached is not None and (found := await cached.find()) is not None:
                 return self._cached(job, call, found, began_s, cached, printed)
             value = await invoke_async(function, self._arguments(job, call, function, printed, cached, how), how)
-            return self.returned(job, call, value, began_s, printed, cached, how.ownership)
+            return self.returned(job, call, value, began_s, printed, cached, how.work.ownership)
         except asyncio.CancelledError as error:
             if call.key in job.dropped:
                 raise
@@ -256,9 +254,11 @@ class Caller:
             function, call = _with_fallbacks(function, call, printed)
         seed = None if call.seed is None else seed_of(*call.seed, call.step)
         shares = self.shares_values or call.is_part
-        how = Invocation(job.run, call.step, seed, variables, shares, self.copies(job, call))
-        how.watched = call.watched
-        how.seeds = job.seeds
+        work = self.work_of(job, call)
+        if call.loop is not None and call.key < call.loop.watched and not self.shares(call):
+            work.originals = partial(_originals, job, call, function)
+            work.is_first = call.key == 0
+        how = Invocation(work, seed, variables, shares)
         cached = None if call.caching is None else self._cached_call(job, call, function, values)
         if cached is not None and not cached.has_key and sent is not None and sent.as_sent is not None:
             # An earlier item may have put a connection or the like into a variable, which a new copy does not have.
@@ -267,8 +267,8 @@ class Caller:
                 sent.discard()
         if self._captures and job.pack and cached is None:
             # A cached step compares all inputs, because another cell can use its findings.
-            how.ownership = Ownership() if call.watched else None
-            how.capture = partial(capture, job, call, self.memory, how.ownership)
+            work.ownership = Ownership() if call.watched else None
+            how.capture = partial(capture, job, call, self.memory, work.ownership)
         return function, call, cached, how, loading_s
 
     def shares(self, call: Call) -> bool:
@@ -294,11 +294,24 @@ class Caller:
             return None
         return by_thread[thread]
 
-    def copies(self, job: Job, call: Call) -> Copies:
-        """Return which variables of the function of a call are copies of those of the program."""
+    def work_of(self, job: Job, call: Call) -> Work:
+        """Describe a call, or the batch that begins with it, for its watches. Call it after `enter`."""
+        copies: Copies = "none"
         if self.process_state is not None:
-            return "announced" if call.loop is None or call.loop.function is None else "all"
-        return "sent" if job.pack and call.function == SENT_FUNCTION else "none"
+            copies = "all"
+        elif job.pack and call.function == SENT_FUNCTION:
+            copies = "sent"
+        loop = call.loop
+        return Work(
+            job.run,
+            call.step,
+            copies,
+            call.watched,
+            has_seed=call.seed is not None,
+            is_of_loop=loop is not None,
+            has_function_of_loop=loop is not None and loop.function is not None,
+            seeds=job.seeds,
+        )
 
     def enter(self, job: Job, call: Call, printed: Printed, function: Function | None = None) -> Context:
         """Give a step the settings of its caller. Return its context variables, which no other step has."""
@@ -408,7 +421,7 @@ class Caller:
     def _arguments(
         self, job: Job, call: Call, function: Function, printed: Printed, cached: CachedCall | None, how: Invocation
     ) -> Arguments:
-        results = self._inputs(job, call, how.ownership) if call.refers else None
+        results = self._inputs(job, call, how.work.ownership) if call.refers else None
         if call.loop is None or not call.loop.offers_sharing or results is None or self.shares(call):
             arguments = call.arguments.arguments(results, self.shares(call))
         else:
@@ -428,8 +441,6 @@ class Caller:
                 printed.add_notice(notice_of_copies(called, args))
         if job.may_inherit_seed and isinstance(results, Inputs):
             self._confirm_seeds(job, call, [*results, *results.lists])
-        if call.loop is not None and call.key < call.loop.watched and not self.shares(call):
-            how.check = _watch_changes(job, call, function, arguments[0])
         if call.discards:
             self._discard_inputs(job, call)
         if call.shortened:
@@ -603,15 +614,10 @@ def _lend_copies(job: Job, call: Call, inputs: Inputs) -> None:
     inputs.copy_whole = job.item_inputs.copy
 
 
-def _watch_changes(job: Job, call: Call, function: Function, args: Sequence[Any]) -> Callable[[Any], None] | None:
-    def called(values: Sequence[Any]) -> Called:
-        return (values[0], values[1:]) if call.function == SENT_FUNCTION else (function, values)
-
-    def source() -> Called:
-        results = job.values if call.refers else None
-        return called(call.arguments.arguments(results, True)[0])
-
-    return watch_changes(job.run, called(args), source, with_bound=call.key == 0)
+def _originals(job: Job, call: Call, function: Function) -> tuple[Any, Sequence[Any]]:
+    """Return the user's function and the arguments of a call, without copies."""
+    args = call.arguments.arguments(job.values if call.refers else None, True)[0]
+    return (args[0], args[1:]) if call.function == SENT_FUNCTION else (function, args)
 
 
 def _inline_bytes(call: Call) -> int:

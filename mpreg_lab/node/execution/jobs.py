@@ -8,8 +8,8 @@ from typing import Any, Protocol
 
 import msgspec
 
-from mpreg_lab.engine.calling.ended_seeds import SeedsOfWork
 from mpreg_lab.engine.calling.usage import Meter
+from mpreg_lab.engine.calling.watch import SeedsOfWork
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.protocol.lookups import EarlierWrite
 from mpreg_lab.protocol.messages import (

@@ -1,6 +1,6 @@
 """Keeps what was read from a costly value, such as its fingerprint, for as long as a snapshot shows no change.
 
-The guards of a step read its values several times, and a model takes longer to read than to apply. Whoever keeps such
+The watches of a step read its values several times, and a model takes longer to read than to apply. Whoever keeps such
 a value for many calls creates its `KeptReadings`. All functions that read values then find them by `readings_of`.
 """
 

@@ -5,7 +5,7 @@ Names, warnings and the inspection for Dask concern that function. This package 
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from types import BuiltinMethodType, CodeType, FunctionType, MethodType, ModuleType
 from typing import Any, TypeVar
@@ -93,3 +93,11 @@ def name_of(function: Any, default: str | None = None) -> str:
         if isinstance(name, str) and name:
             return name
     return type(layer).__name__ if default is None else default
+
+
+def parameter_names(function: Any, count: int) -> list[str]:
+    """Return the names of the first positional arguments of a function in messages."""
+    names: Sequence[str] = ()
+    if type(function) is FunctionType:
+        names = function.__code__.co_varnames[: function.__code__.co_argcount]
+    return [f"argument `{names[i]}`" if i < len(names) else f"argument {i + 1}" for i in range(count)]

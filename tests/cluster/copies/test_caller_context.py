@@ -22,7 +22,7 @@ import sklearn
 from joblib import Parallel, delayed
 
 from mpreg_lab import AsyncClient, Client, LocalCluster, Ref, Step, Workflow
-from mpreg_lab.engine.calling import generators
+from mpreg_lab.engine.calling import shared_generators
 from mpreg_lab.protocol.messages import Submit
 from mpreg_lab.transport import websocket
 from mpreg_lab.transport.peer import Peer
@@ -201,7 +201,7 @@ def test_steps_on_threads_have_the_context_variables_of_the_program_until_they_e
 
 
 def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once_in_a_run(threads: LocalCluster, monkeypatch):
-    monkeypatch.setattr(generators, "_warned", set())
+    monkeypatch.setattr(shared_generators, "_warned", set())
     together = threading.Barrier(2)
 
     for module, remedy in [(random, "random.Random(seed)"), (np.random, "default_rng(seed)")] * 2:
@@ -222,7 +222,7 @@ def test_steps_that_seed_a_global_generator_at_the_same_time_warn_once_in_a_run(
 
 
 def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning(threads: LocalCluster, monkeypatch):
-    monkeypatch.setattr(generators, "_warned", set())
+    monkeypatch.setattr(shared_generators, "_warned", set())
 
     def draw(seed):
         random.seed(seed)
@@ -233,7 +233,7 @@ def test_steps_that_seed_one_after_the_other_get_their_numbers_without_a_warning
 
 
 def test_steps_that_seed_torch_in_a_helper_warn(threads: LocalCluster, monkeypatch):
-    monkeypatch.setattr(generators, "_warned", set())
+    monkeypatch.setattr(shared_generators, "_warned", set())
     together = threading.Barrier(2)
 
     def prepare(seed):

@@ -21,7 +21,7 @@ from mpreg_lab.cells.reading import kinds
 from mpreg_lab.cells.reading.set_flow import SetFlow, may_make_sets
 from mpreg_lab.cells.reading.set_search import makes_sets, sets_in
 from mpreg_lab.engine.calling.change_check import ChangeCheck
-from mpreg_lab.engine.calling.guards import CHECKS_ITSELF
+from mpreg_lab.engine.calling.loop_batches import CHECKS_ITSELF
 from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
 from mpreg_lab.engine.tracking.watch import paths_for_native_code

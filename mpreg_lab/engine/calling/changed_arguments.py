@@ -1,37 +1,38 @@
-"""Warns if a call on threads changes its copy of an item or of `self`. ThreadPoolExecutor would change the original."""
+"""Warns if a call on threads changes its copy of an item or of `self`. ThreadPoolExecutor would change the original.
+
+    def fill(row):
+        row["total"] = row["a"] + row["b"]
+    parallel_map(fill, rows, threads=True)    # `rows` stay as they were.
+
+The arguments of the first items are compared before and after their calls. A changed one that is returned is not lost.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from dataclasses import dataclass
 from functools import lru_cache
 from types import FunctionType, MethodType
 from typing import Any
 
-from mpreg_lab.engine.calling.change_check import ChangeCheck
-from mpreg_lab.node.cache.key_parts import parameter_names
 from mpreg_lab.values.comparing.fingerprint import Fingerprint
 from mpreg_lab.values.comparing.parts import Part
 from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.workflow.steps.notices import NoticeKind
-from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, user_function
+from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, name_of, parameter_names, user_function
 
-Called = tuple[Any, Sequence[Any]]
-"""A function, and the arguments of an item."""
+from .change_check import ChangeCheck
+from .watch import FAILED, Called, Watch, Work
 
 
-def watch_changes(
-    run: str, copy: Called, source: Callable[[], Called], *, with_bound: bool
-) -> Callable[[Any], None] | None:
-    """Return the check for the result of a call. None: the call has nothing that it could change.
-
-    Args:
-        copy: What the call receives.
-        source: Returns what that was copied from.
-        with_bound: Whether to watch the values that the function binds, which are the same for all items.
-    """
-    named = _named_values(*copy, with_bound=with_bound)
+def watch_arguments(work: Work, called: Called) -> Watch | None:
+    """Note the arguments of a call. None: they are not to be compared, or none of them can change."""
+    if work.originals is None:
+        return None
+    # What the function binds is the same for all items.
+    named = _named_values(called.function, called.args, with_bound=work.is_first)
     watched = [
         Part(str(place), None, "", value, Fingerprint(b""))
         for place, (_, value) in enumerate(named)
@@ -39,22 +40,31 @@ def watch_changes(
     ]
     if not watched:
         return None
-    noted = ChangeCheck({}, process=False).watch(watched)
+    return _ChangedArguments(work, called.function, named, ChangeCheck({}, process=False).watch(watched))
 
-    def check(result: Any) -> None:
-        for change in noted.changes():
+
+@dataclass
+class _ChangedArguments(Watch):
+    work: Work
+    function: Any
+    named: list[tuple[str, Any]]
+    noted: ChangeCheck
+
+    def after_each(self, result: Any) -> None:
+        if result is FAILED:
+            return
+        assert self.work.originals is not None
+        for change in self.noted.changes():
             place = int(change.name)
-            name, value = named[place]
+            name, value = self.named[place]
             if _is_returned(value, result):
                 continue
             # What cannot be copied, such as a queue, is shared. Its changes are not lost.
-            originals = _named_values(*source(), with_bound=with_bound)
-            if place < len(originals) and noted.was_noted(change.name, originals[place][1]):
-                if _first_warning(run).pop("is_due", False):
-                    _warn(copy[0], name)
+            originals = _named_values(*self.work.originals(), with_bound=self.work.is_first)
+            if place < len(originals) and self.noted.was_noted(change.name, originals[place][1]):
+                if _first_warning(self.work.run).pop("is_due", False):
+                    _warn(self.function, name)
                 return
-
-    return check
 
 
 def _named_values(function: Any, args: Sequence[Any], *, with_bound: bool) -> list[tuple[str, Any]]:
