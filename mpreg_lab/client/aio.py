@@ -17,8 +17,6 @@ from mpreg_lab import runtime
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext, contexts
-from mpreg_lab.engine.settings.library_values import PRINT, libraries_in
-from mpreg_lab.engine.settings.open_contexts import FOR_ALL_THREADS
 from mpreg_lab.errors import (
     ConnectError,
     ConnectionLostError,
@@ -44,7 +42,7 @@ from mpreg_lab.protocol.messages import (
     VersionsListed,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.support.deprecation import user_line, warn_caller, warn_deprecated
+from mpreg_lab.support.deprecation import user_line, warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.base import Connection
@@ -341,34 +339,8 @@ class AsyncClient:
         functions = self._functions
         is_remote = self._session.sends_bytes if functions is None else functions.is_remote
         is_copied = is_remote or (functions is not None and functions.by_code)
-        unsent = [each for each in context.assigned if each.digest and not each.pickled]
-        is_for_assigned = context.of_loop is None and context.assigned and (is_remote or (is_copied and unsent))
-        if not (is_for_assigned or context.open_contexts):
-            return
-        try:
-            libraries = libraries_in(steps, lambda name: functions and functions.latest(name))
-        except Exception as error:  # noqa: BLE001  # Code of the user's classes. The work may be sent all the same.
-            libraries = set()
-            withheld = [each for each in context.assigned if is_remote and not each.concerns(self._sent_libraries)]
-            if names := ", ".join(sorted({each.name for each in (*unsent, *withheld)})):
-                text = f"the nodes may lack your value of {names}: the search for libraries raised {error!r}"
-                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
-        for library in sorted(libraries & context.open_contexts.keys()):
-            if library in FOR_ALL_THREADS and not is_copied:
-                continue
-            text = f"the work uses {library}, but runs on nodes, outside of {context.open_contexts[library]}"
-            warn_caller(
-                f"{text}. Enter that in the function, or call {library} on the results", RuntimeWarning, repeats=False
-            )
-        if not is_for_assigned:
-            return
-        if is_remote:
-            self._sent_libraries |= libraries
-            context.send_only_for(self._sent_libraries)
-        for each in unsent:
-            if each.concerns(libraries) and (each.name != PRINT or PRINT in libraries):
-                text = f"the nodes lack your value of {each.name}, which is too large or cannot be pickled"
-                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
+        sent = self._sent_libraries if is_remote else None
+        context.fit_to(steps, lambda name: functions and functions.latest(name), sent, is_copied=is_copied)
 
     def _may_share(self, argument: Payload) -> bool:
         """Whether a large argument should move to shared memory. Within a process, tables need no copy anyway."""

@@ -8,6 +8,7 @@ from typing import Any, cast
 
 import msgspec
 
+from .steps.findings import EVERYTHING, FILES, PROCESS, PROGRAMS
 from .steps.names import line_of
 from .steps.notices import Notice
 
@@ -15,6 +16,15 @@ WARNS = "warns"
 """Among what a node watches: it also warns of changed variables itself, as for a step that is not watched."""
 NO_LINKS = "no links"
 """Among what a node watches: nothing needs the links of the step, whose search visits all parts of its arguments."""
+OF_LOOP = FILES, PROGRAMS
+"""What a node watches with `OfLoop.notes_files`."""
+
+
+def for_cache(watched: tuple[str, ...]) -> tuple[str, ...]:
+    """Return what a node watches if a step is cached. A later cell can use its result, and its lines may see more."""
+    if PROCESS not in watched:
+        return watched  # Nothing, or the files of a stage that compares its inputs itself.
+    return tuple(dict.fromkeys((*EVERYTHING, *watched)))
 
 
 @dataclass

@@ -236,6 +236,53 @@ SEES_ONLY = {
 }
 """A part of the package, and the only parts that it may import. Records have fields with types of workflow.model."""
 
+CORE = (
+    "workflow.scheduling",
+    # The messaging of nodes.
+    *("protocol", "transport", "node.peers", "node.entry", "node.mpreg"),
+    *(f"node.{module}" for module in ("background", "connections", "functions", "node", "router", "watchers")),
+    *(f"node.execution.{module}" for module in ("batches", "calls", "dispatcher", "executor", "jobs")),
+    # The sessions of clients.
+    *(f"client.{module}" for module in ("addresses", "aio", "blocking", "link", "lost_runs", "reconnection")),
+    *(f"client.{module}" for module in ("sent_call", "session", "sync", "watch")),
+)
+"""These must import no single safeguard, so that they can be read and changed without knowing any."""
+
+SAFEGUARDS = (
+    *("libraries", "cells", "effects", "earlier_cells", "log_records"),
+    *("engine.calling", "engine.settings", "engine.tracking", "engine.step_log"),
+    *("values.comparing", "values.copies.differences", "values.copies.step_warnings", "workflow.steps.findings"),
+    *("node.entry.run_seeds", "node.execution.seed_lineage", "cluster.log_inbox", "notebook.output.placed_calls"),
+    *("client.placement", "client.library_check", "client.calls.set_orders"),
+    *("client.loop.shared_files", "client.loop.cookie_watch"),
+)
+"""What keeps work on nodes equal to plain Python, or says where it differs. A new module in these folders counts."""
+
+NO_SINGLE_SAFEGUARDS = {
+    # These stand for all watches, and for all settings.
+    *("engine.calling.invoke", "engine.calling.watch", "engine.calling.watches", "engine.settings.caller_context"),
+    # These run, measure and interrupt calls.
+    *(f"engine.calling.{module}" for module in ("interrupt", "overhead", "stacks", "usage", "workers")),
+    "engine.settings.seeds",  # The option `seed=`.
+    "values.comparing.code_digest",  # The version of a function, by which steps are routed.
+}
+"""The modules among SAFEGUARDS that CORE may import."""
+
+CORE_EXCEPTIONS = {
+    ("client.aio", "client.library_check"): "Only a connected client can ask its nodes for their versions.",
+    ("client.aio", "client.placement"): "It keeps the placed functions of its cluster for all who submit through it.",
+    ("node.entry.run_calls", "node.entry.run_seeds"): "Only the entry node knows which step follows a seeding one.",
+    (
+        "node.entry.entry_run",
+        "engine.calling.foreign_clients",
+    ): "Only there is it known if on_error hides an error.",
+    ("node.entry.entry_run", "engine.step_log"): "The log records in an outcome that is discarded must still arrive.",
+    ("node.entry.client_runs", "engine.step_log"): "The same, for the outcomes of a run that has ended.",
+    ("node.execution.batches", "values.copies.differences"): "The quick loop copies arguments itself, and checks them.",
+    ("transport.single_call", "values.copies.differences"): "A call without a run issues the warnings in its output.",
+}
+"""The first imports the second although that is a single safeguard, for this reason."""
+
 
 @dataclass(frozen=True)
 class Module:
@@ -398,9 +445,17 @@ def _inner_problems(module: Module, imported: Import) -> Iterator[str]:
     is_seen = other != "cluster" or any(_inside(imported.target, part) for part in SENDING_SEES)
     if _inside(module.name, "cluster.sending") and not is_seen:
         yield f"cluster.sending must not import {imported.target}"
+    if is_safeguard_in_core(module.name, imported.target) and (module.name, imported.target) not in CORE_EXCEPTIONS:
+        yield f"{module.name} must import no single safeguard, such as {imported.target}"
     for part, known in SEES_ONLY.items():
         if _inside(module.name, part) and not any(_inside(imported.target, one) for one in known):
             yield f"{part} knows only {', '.join(known)}; not {imported.target}"
+
+
+def is_safeguard_in_core(importer: str, target: str) -> bool:
+    """Whether one module belongs to CORE, and another that it imports is a single safeguard."""
+    is_safeguard = any(_inside(target, part) for part in SAFEGUARDS) and target not in NO_SINGLE_SAFEGUARDS
+    return is_safeguard and any(_inside(importer, part) for part in CORE)
 
 
 def _library_problems(module: Module, imported: Import) -> Iterator[str]:

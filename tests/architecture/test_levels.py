@@ -4,7 +4,18 @@ from pathlib import Path
 
 import pytest
 
-from tests.architecture.imports import cycles, read_tree, tree_of, violations
+from tests.architecture.imports import (
+    CORE,
+    CORE_EXCEPTIONS,
+    NO_SINGLE_SAFEGUARDS,
+    SAFEGUARDS,
+    cycles,
+    imports,
+    is_safeguard_in_core,
+    read_tree,
+    tree_of,
+    violations,
+)
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
 
@@ -24,6 +35,14 @@ def test_a_cycle_is_found_wherever_the_import_stands(back: str):
     tree = tree_of({"a.py": "from . import b", "b.py": back, "c.py": "import mpreg_lab.a"})
 
     assert cycles(tree) == [("a", "b")]
+
+
+def test_the_core_imports_a_single_safeguard_only_where_an_exception_says_why():
+    tree = read_tree(ROOT)
+    pairs = {(module.name, each.target) for module in tree.values() for each in imports(module, tree) if each.ours}
+
+    assert {pair for pair in pairs if is_safeguard_in_core(*pair)} == CORE_EXCEPTIONS.keys()
+    assert {*CORE, *SAFEGUARDS, *NO_SINGLE_SAFEGUARDS} <= tree.keys()
 
 
 def test_the_package_is_found_at_all():
@@ -76,6 +95,21 @@ def test_the_package_is_found_at_all():
             "cluster/sending/update.py",
             "import mpreg_lab.cluster.local",
             "cluster.sending must not import cluster.local",
+        ),
+        (
+            "workflow/scheduling/ready.py",
+            "from mpreg_lab.workflow.steps.findings import Findings",
+            "workflow.scheduling.ready must import no single safeguard, such as workflow.steps.findings",
+        ),
+        (
+            "node/execution/batches.py",
+            "from mpreg_lab.engine.calling.step_watch import StepWatch",
+            "node.execution.batches must import no single safeguard, such as engine.calling.step_watch",
+        ),
+        (
+            "client/session.py",
+            "def f():\n    import mpreg_lab.engine.tracking.hooks",
+            "client.session must import no single safeguard, such as engine.tracking.hooks",
         ),
         ("enhanced.py", "import mpreg_lab.errors", "enhanced has no level: say in LEVELS where it belongs"),
         (
@@ -173,6 +207,8 @@ def test_a_wrong_import_is_found_with_file_and_line(path: str, line: str, proble
         ),
         ("view/tables.py", "import pandas\nfrom mpreg_lab.workflow.record import RunRecord"),
         ("testing/plugin.py", "import pytest"),
+        ("node/execution/batches.py", "from mpreg_lab.engine.calling.watches import Watches"),
+        ("client/loop/mapping.py", "from .shared_files import SharedFiles"),
         ("examples/other.py", "from mpreg_lab import Ref, Step"),
         ("cli.py", "from mpreg_lab.examples import data_pipeline\nfrom mpreg_lab import Client\nimport time"),
         ("__main__.py", "from mpreg_lab.cli import main"),

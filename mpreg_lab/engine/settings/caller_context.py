@@ -12,23 +12,25 @@ import importlib
 import json
 import sys
 import types
-from collections.abc import Awaitable, Callable, Collection, Generator, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Mapping
 from contextvars import Context, copy_context
 from functools import lru_cache, partial
 from typing import Any
 
 from mpreg_lab.engine.program import program
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.system import regional
-from mpreg_lab.types import RunId
+from mpreg_lab.types import FunctionName, RunId
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported, own_modules
 from mpreg_lab.values.inspection.library_users import library_of, users_of
+from mpreg_lab.workflow.model import Step
 
 from .key_settings import is_needed
 from .library_follower import follower
 from .library_places import assigned_places
-from .library_values import ASSIGNED, OWN_MODULES, USERS, Assigned, of_loop, read_values
-from .open_contexts import open_contexts
+from .library_values import ASSIGNED, OWN_MODULES, PRINT, USERS, Assigned, libraries_in, of_loop, read_values
+from .open_contexts import FOR_ALL_THREADS, open_contexts
 from .thread_pools import caller_limits
 
 Options = Mapping[str, Any]
@@ -100,6 +102,49 @@ class CallerContext:
     def depends_on_libraries(self) -> bool:
         """Whether it matters which libraries the work uses."""
         return bool(self.assigned or self.open_contexts)
+
+    def fit_to(
+        self,
+        steps: Iterable[Step],
+        function_of: Callable[[FunctionName], object],
+        sent: set[str] | None,
+        *,
+        is_copied: bool,
+    ) -> None:
+        """Send other machines only the attributes of libraries that work has used there. Warn of missing settings.
+
+        Args:
+            sent: The libraries that earlier work has used there. It is updated. None: the nodes are on this machine.
+            is_copied: Whether the nodes are in other processes.
+        """
+        unsent = [each for each in self.assigned if each.digest and not each.pickled]
+        is_for_assigned = self.of_loop is None and self.assigned and (sent is not None or (is_copied and unsent))
+        if not (is_for_assigned or self.open_contexts):
+            return
+        try:
+            libraries = libraries_in(steps, function_of)
+        except Exception as error:  # noqa: BLE001  # Code of the user's classes. The work may be sent all the same.
+            libraries = set()
+            withheld = [each for each in self.assigned if sent is not None and not each.concerns(sent)]
+            if names := ", ".join(sorted({each.name for each in (*unsent, *withheld)})):
+                text = f"the nodes may lack your value of {names}: the search for libraries raised {error!r}"
+                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
+        for library in sorted(libraries & self.open_contexts.keys()):
+            if library in FOR_ALL_THREADS and not is_copied:
+                continue
+            text = f"the work uses {library}, but runs on nodes, outside of {self.open_contexts[library]}"
+            warn_caller(
+                f"{text}. Enter that in the function, or call {library} on the results", RuntimeWarning, repeats=False
+            )
+        if not is_for_assigned:
+            return
+        if sent is not None:
+            sent |= libraries
+            self.send_only_for(sent)
+        for each in unsent:
+            if each.concerns(libraries) and (each.name != PRINT or PRINT in libraries):
+                text = f"the nodes lack your value of {each.name}, which is too large or cannot be pickled"
+                warn_caller(f"{text}. Assign it inside the function", RuntimeWarning, repeats=False)
 
     def send_only_for(self, libraries: Collection[str]) -> None:
         """Withhold the attributes that work with these packages does not use."""

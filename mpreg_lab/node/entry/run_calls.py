@@ -51,6 +51,7 @@ from mpreg_lab.workflow.model import Ref, Step, references
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.ranges import ranges_of
 from mpreg_lab.workflow.record import MEASURED_S, StepStatus, Usage
+from mpreg_lab.workflow.review import OF_LOOP, for_cache
 from mpreg_lab.workflow.scheduling.events import (
     Abort,
     Began,
@@ -67,7 +68,6 @@ from mpreg_lab.workflow.scheduling.events import (
 from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, fallbacks_for
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
-from mpreg_lab.workflow.steps.findings import EVERYTHING, FILES, PROCESS, PROGRAMS
 from mpreg_lab.workflow.steps.names import line_of
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
@@ -83,9 +83,6 @@ _LONGEST_REPORT_S = 0.015
 """A large result may mostly be its class, which a batch sends once. Only a small batch can show that."""
 _NO_ARGUMENTS = Payload(((), {}))
 _NOT_SENT = -math.inf, NOT_SENT
-
-_OF_MAP = FILES, PROGRAMS
-"""What is watched with `OfLoop.notes_files`."""
 
 
 class RunCalls:
@@ -397,7 +394,7 @@ class RunCalls:
             loop,
             step.function == SENT_FUNCTION and bool(self._scheduler.attempts.jobs_of(step)),
             self._cell is not None and self._cell.is_part(step.name),
-            self._watched(step) if self._is_watched else _OF_MAP if loop is not None and loop.notes_files else (),
+            self._watched(step) if self._is_watched else OF_LOOP if loop is not None and loop.notes_files else (),
             not self._is_open and key not in self._results.released,
             self._is_weighed(key),
             share=self._scheduler.shares.get(step.name),
@@ -424,10 +421,7 @@ class RunCalls:
         watched = () if line is None else line.watched
         if line is None and self._watch is not None:
             watched = self._watch.of(step.name)
-        if PROCESS not in watched:
-            return watched  # Nothing, or the files of a stage that compares its inputs itself.
-        # A later cell can use the cached result, and its lines may see more than those of this one.
-        return tuple(dict.fromkeys((*EVERYTHING, *watched))) if step.cache else watched
+        return for_cache(watched) if step.cache else watched
 
     def _loop_of(self, key: int) -> OfLoop | None:
         return self._loops[bisect(self._append_starts, key) - 1]
