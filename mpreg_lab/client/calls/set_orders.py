@@ -17,6 +17,7 @@ from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, user_funct
 _MOST_KNOWN = 1000
 _Given = frozenset[tuple[int | str, frozenset[FoundSet]]]
 """The arguments with sets, by their positions or keywords."""
+_NO_SETS: _Given = frozenset()
 
 
 class SetOrders:
@@ -32,6 +33,8 @@ class SetOrders:
             arguments: For each position or keyword, the values that the calls have there.
             is_apart: Returns whether they run in other processes, where variables and results are copies too.
         """
+        if not arguments and type(function) is FunctionType and (function.__code__, _NO_SETS) in self._known:
+            return  # The usual future.
         entry = _entry_of(function)
         if entry is None:
             return

@@ -334,9 +334,13 @@ class FunctionRegistry:
 
     def _reassigned(self, walked: Mapping[FunctionName, Parts]) -> dict[FunctionName, Reassigned]:
         """Return the variables that the program has assigned again, for the functions that have not changed."""
-        found = {name: self._versions.reassigned(name, parts) for name, parts in walked.items()}
-        # While earlier calls run, a function is sent with each call. That would end what it has loaded on the nodes.
-        return {name: each for name, each in found.items() if each and (each.are_written or not self._is_busy(name))}
+        found = {}
+        for name, parts in walked.items():
+            each = self._versions.reassigned(name, parts)
+            # While earlier calls run, a function is sent with each call. That would end what it has loaded on nodes.
+            if each and (each.are_written or not self._is_busy(name)):
+                found[name] = each
+        return found
 
     async def _restore(self, name: FunctionName, reassigned: Reassigned) -> None:
         """Replace the copies that the nodes have of some variables of a function."""

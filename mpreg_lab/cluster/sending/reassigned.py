@@ -101,6 +101,11 @@ def reassigned_since(mark: Mark | None, parts: Parts) -> Reassigned:
     return Reassigned(found, any(part.attribute in written for part in found), now)
 
 
+def has_changing_variables(parts: Parts) -> bool:
+    """Whether `reassigned_since` can find anything, as long as these parts stay the same."""
+    return any(_can_change(part, parts) for part in parts.found)
+
+
 def _can_change(part: Part, parts: Parts) -> bool:
     if type(part.value) in CONSTANTS and type(part.owner) is dict and part.name == part.attribute:
         return (id(part.owner), part.attribute) in parts.assigned

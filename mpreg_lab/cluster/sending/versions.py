@@ -19,7 +19,7 @@ from mpreg_lab.values.comparing.fingerprint import Fingerprint, ReadOnce
 from mpreg_lab.values.comparing.parts import Part, Parts, State, parts_of, variables_of
 from mpreg_lab.values.comparing.snapshots import Snapshots
 
-from .reassigned import Mark, Reassigned, reassigned_since
+from .reassigned import Mark, Reassigned, has_changing_variables, reassigned_since
 from .variables import FUNCTIONS, large_parts, namesake, place_of
 
 
@@ -41,6 +41,7 @@ class _Known:
     has_helpers: bool = False
     """Whether its variables lead to code, which can refer back to them."""
     mark: Mark | None = None
+    """None: it has no variable that a node could change."""
 
     def replaced(self) -> list[Part]:
         return [part for part in self.large if part.current() is not part.value]
@@ -74,7 +75,7 @@ class FunctionVersions:
         self._notes += 1
         known.state, known.number = state, self._notes
         if parts is not None:
-            known.mark = reassigned_since(None, parts).mark
+            known.mark = reassigned_since(None, parts).mark if has_changing_variables(parts) else None
             known.has_helpers = any(part.fingerprint.references for part in parts.found if part.is_variable)
             known.large = tuple(
                 [part for part in large_parts(parts) if part.is_variable and part.current() is part.value]
@@ -82,7 +83,7 @@ class FunctionVersions:
 
     def reassigned(self, name: str, parts: Parts) -> Reassigned | None:
         """Return the variables of an unchanged function that the program has assigned again. None: there are none."""
-        if (known := self._known.get(name)) is None:
+        if (known := self._known.get(name)) is None or known.mark is None:
             return None
         found = reassigned_since(known.mark, parts)
         if found.variables:
@@ -165,17 +166,22 @@ class FunctionVersions:
         Args:
             walked: Receives the parts of the current versions, if functions are sent as code.
         """
-        functions = {name: known for name in names if (known := self._known.get(name)) is not None}
-        found = {name: self._latest(name, known) for name, known in functions.items()}
-        changed = {name: latest for name, latest in found.items() if latest is not functions[name].function}
+        functions: dict[FunctionName, tuple[_Known, Function]] = {}
+        changed = {}
+        for name in names:  # Each future comes here, and each comprehension would be a further call.
+            if (known := self._known.get(name)) is not None:
+                latest = self._latest(name, known)
+                functions[name] = known, latest
+                if latest is not known.function:
+                    changed[name] = latest
         if self._by_code and functions:
-            snapshots = Snapshots(*[known.snapshots for known in functions.values()])
+            snapshots = Snapshots(*[known.snapshots for known, _ in functions.values()])
             read = ReadOnce(snapshots)
-            for name, known in functions.items():
-                parts, known.snapshots = parts_of(found[name], read), snapshots
+            for name, (known, latest) in functions.items():
+                parts, known.snapshots = parts_of(latest, read), snapshots
                 # Also if the new value is equal: the nodes are about to lose the function with the old one.
-                if parts.state() != known.state or (known.is_followed and known.replaced()):
-                    changed[name] = found[name]
+                if parts.state() != known.state or (known.large and known.is_followed and known.replaced()):
+                    changed[name] = latest
                 if walked is not None:
                     walked[name] = parts
             snapshots.end()
