@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.errors import ClusterError, ClusterSpecError
+from mpreg_lab.system.directory import current_directory
 from mpreg_lab.system.environment import variables
 from mpreg_lab.system.interrupts import SURVIVE_START
 from mpreg_lab.system.machine import allow_open_files
@@ -118,7 +119,7 @@ def environment(threads: int, slots: int, hash_seed: str) -> dict[str, str]:
 def working_directory() -> str:
     """Return the working directory for nodes."""
     try:
-        return os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
+        return current_directory()
     except FileNotFoundError:
         return "/"  # It was deleted.
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import functools
-import os
 import weakref
 from collections.abc import Callable
 from types import CodeType, FunctionType
@@ -11,6 +10,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.system.directory import current_directory
 from mpreg_lab.system.environment import key_of, variables
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.parts import Parts
@@ -85,7 +85,7 @@ class LateLocation:
         if function is described_items:  # A run submits it by itself, and it uses no files.
             return
         try:
-            directory = os.getcwd()  # noqa: PTH109  # `Path.cwd` takes five times as long
+            directory = current_directory()
         except OSError:
             return
         if (now := self._last) != (directory, variables()):
