@@ -4,6 +4,7 @@ import ast
 import re
 from pathlib import Path
 
+from mpreg_lab.engine.calling.watches import TABLE
 from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
@@ -34,12 +35,18 @@ def test_the_files_for_an_option_and_for_a_library_exist():
     assert {file for file in files if not (ROOT / file).exists() and not (ROOT / "mpreg_lab" / file).exists()} == set()
 
 
-def rows_under(heading: str) -> list[list[list[str]]]:
-    """Return the table in a section of the architecture page. Each cell is the list of its spans of code."""
+def table_under(heading: str) -> list[list[str]]:
+    """Return the rows of the table in a section of the architecture page, without its header."""
     page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
-    section = page.split(f"\n## {heading}\n")[1].partition("\n## ")[0]
-    rows = [line.split("|")[1:-1] for line in section.splitlines() if line.startswith("|")]
-    return [[re.findall(r"`([^`]+)`", cell) for cell in row] for row in rows[2:]]
+    section = page.split(f"## {heading}\n")[1].partition("\n##")[0]
+    return [[cell.strip() for cell in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|")][
+        2:
+    ]
+
+
+def rows_under(heading: str) -> list[list[list[str]]]:
+    """Like `table_under`, but each cell is the list of its spans of code."""
+    return [[re.findall(r"`([^`]+)`", cell) for cell in row] for row in table_under(heading)]
 
 
 def test_each_feature_leads_to_folders_that_exist():
@@ -52,12 +59,29 @@ def test_each_feature_leads_to_folders_that_exist():
 
 
 def test_each_safeguard_leads_to_the_modules_that_have_it():
-    rows = rows_under("Safeguards")
+    rows = rows_under("Other safeguards")
 
     assert len(rows) >= 6
-    for _, _, modules in rows:
+    for _, modules in rows:
         assert modules
         assert [module for module in modules if not (ROOT / "mpreg_lab" / module).is_file()] == []
+
+
+def test_the_page_has_the_table_of_watches():
+    columns = ("call", "loop", "workflow cell", "parallel cell")
+    expected = {
+        row.make.__name__: [
+            "" if row.condition == "always" else row.condition,
+            *["yes" if entrance in row.entrances else "no" for entrance in columns],
+        ]
+        for row in TABLE
+    }
+    rows = table_under("Which watches an entrance gets")
+    of_parsed = {row.make.__name__ for row in TABLE if "parsed workflow" in row.entrances}
+    of_cell = {row.make.__name__ for row in TABLE if "workflow cell" in row.entrances}
+
+    assert {name: others for names, _, *others in rows for name in re.findall(r"\w+", names)} == expected
+    assert of_parsed == of_cell | {"watch_variables"}
 
 
 def test_modules_that_the_code_names_as_text_exist():

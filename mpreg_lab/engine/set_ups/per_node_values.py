@@ -1,6 +1,20 @@
 """The values that a node has built for functions with `per_node`, and the steps that use them.
 
-A definition is read again, and a set-up that has failed is repeated, only for a step that was submitted since.
+    @per_node
+    def model():
+        return load(PATH)
+
+    parallel_map(lambda text: model().predict(text), texts)
+
+The first item on a node claims an `Entry` and runs the set-up. Items on other threads wait for that entry, and all then
+share its value. A step holds the entries that it has used until it ends, so no value is cleaned up while it is in use.
+
+If the notebook changes `model` or `PATH`, the `Definition` gets another key, and the next set-up replaces the old
+value. To read a definition takes longer than a brief item. So a reading holds for all steps that had been submitted
+when it was made, which `_Submissions` records, and only a later step reads the definition again.
+
+A failure holds for the same steps. Otherwise, each of a thousand items would wait for the same missing server. A retry
+and a step that was submitted after the failure run the set-up again.
 """
 
 from __future__ import annotations

@@ -1,4 +1,13 @@
-"""Makes one call on a node: gives it its context, looks in the cache, invokes the function, and keeps its result."""
+"""Makes one call on a node: gives it its context, looks in the cache, invokes the function, and keeps its result.
+
+For the step `total = sum(rows)`, `Caller.call` does this:
+
+1. `enter` gives the thread the settings of the caller, and `work_of` describes the call for its watches.
+2. If the step is cached and has a result, that is its outcome.
+3. `_arguments` copies `rows` from the results on this node, and `invoke` calls `sum`.
+4. `returned` keeps `total`, and puts it into the outcome if it is small. After an exception, `raised` describes that.
+5. `leave` undoes what the step has changed in the process.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,10 @@
-"""Describes the call that a rest replaces, without sending its arguments twice. See `mpreg_lab.stages`."""
+"""Describes the call that a statement would be without stages, and sends none of its arguments twice.
+
+A statement with stages keeps one step, its *rest*, which takes their results: see `mpreg_lab.stages`. To the cache, it
+must still be the whole statement. So the rest carries the arguments of that call, and refers to those that it has too:
+
+    whole_call((files, 3), {}, {"files": files}) == ([("files", None), ("", 3)], {})
+"""
 
 from __future__ import annotations
 
