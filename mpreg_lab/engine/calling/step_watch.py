@@ -54,6 +54,7 @@ from mpreg_lab.values.comparing.sharing import (
     kinds_without_parts,
     places_in,
 )
+from mpreg_lab.values.comparing.walk import walk
 from mpreg_lab.values.copies.class_rules import adapter, package_of
 from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -388,16 +389,19 @@ def _report_files(files: StepFiles) -> None:
 def _code_in(value: Any) -> tuple[Any, ...]:
     """Return the functions and classes in a value, including the hooks and callbacks of its objects."""
     found: list[Any] = []
-    todo = [value]
-    seen = {id(value)}
-    for each in todo:
-        try:
-            found += only_references(each).references
-        except Exception:  # noqa: BLE001  # It runs code of the value's classes.
-            # The garbage collector lists the parts without that code, so one such part does not hide the others.
-            parts = [part for part in gc.get_referents(each) if id(part) not in seen]
-            seen.update(map(id, parts))
-            todo += parts
+
+    def read_level(level: list[Any]) -> list[Any]:
+        unread = []
+        for each in level:
+            try:
+                found.extend(only_references(each).references)
+            except Exception:  # noqa: BLE001  # It runs code of the value's classes.
+                unread.append(each)
+        # The garbage collector lists their parts without that code, so one such part does not hide the others.
+        return gc.get_referents(*unread)
+
+    for _ in walk([value], lambda _: True, read_level):
+        pass
     return tuple(found)
 
 
