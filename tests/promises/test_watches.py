@@ -6,7 +6,9 @@ import warnings
 
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.workflow.steps.findings import Findings
+from mpreg_lab.workflow.steps.output_codec import find
 from tests.promises.entrances import ENTRANCES
 from tests.promises.shells import new_shell, run_cell
 from tests.promises.ways import forced
@@ -98,3 +100,41 @@ def test_a_watch_reports_on_the_entrances_that_have_it(watch, cluster, tmp_path,
         sys.modules.pop(f"study{number}", None)
 
     assert reporting == expected
+
+
+ASYNC_STEPS = """
+import asyncio
+seen = []
+async def extend(rows):
+    await asyncio.sleep(0)
+    getattr(rows, "app" + "end")(1)
+    getattr(seen, "app" + "end")(1)
+    return rows
+async def fail(rows):
+    await asyncio.sleep(0)
+    raise KeyError(len(rows))
+"""
+
+
+def test_an_async_step_reports_its_changed_argument_and_variable(cluster):
+    cell = "first = list(rows)\nlonger = extend(first)\ntotal = len(first) + len(longer)"
+    with new_shell() as shell:
+        workflow = parse_workflow(cell, run_cell(ASYNC_STEPS, rows=[])).workflow
+        cluster.register(shell.user_ns["extend"])
+        with pytest.warns(RuntimeWarning, match="has changed"):
+            run = cluster.run(workflow)
+    findings = list(find(run.record.steps["longer"].printed, Findings))
+
+    assert [argument.slot for each in findings for argument in each.arguments] == [0]
+    assert [change for each in findings for change in each.others] == [("seen", "value")]
+
+
+def test_the_traceback_of_a_watched_async_step_begins_in_its_function(cluster):
+    with new_shell() as shell:
+        workflow = parse_workflow("count = fail(rows)", run_cell(ASYNC_STEPS, rows=[])).workflow
+        cluster.register(shell.user_ns["fail"])
+        run = cluster.submit(workflow)
+        with pytest.raises(KeyError):
+            run.wait()["count"]
+
+    assert re.findall(r", in (\w+)", run.record.steps["count"].failure.traceback) == ["fail"]
