@@ -14,7 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping
 from functools import partial
 
@@ -24,7 +24,7 @@ from mpreg_lab.errors import ClusterStoppedError, MpregError, NodeLostError
 from mpreg_lab.node.router import Router
 from mpreg_lab.protocol.messages import CallFailed, CallReturned
 from mpreg_lab.transport.single_call import Answer, SingleCall
-from mpreg_lab.types import NodeName, RunId
+from mpreg_lab.types import FunctionName, NodeName, RunId
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step
 
@@ -44,6 +44,8 @@ class DirectCalls:
         self._calls: dict[RunId, SingleCall] = {}
         self._tasks: dict[RunId, asyncio.Task[None]] = {}
         self._counts: Counter[NodeName] = Counter()
+        self._queues: dict[FunctionName, deque[tuple[SingleCall, float]]] = {}
+        """The calls that have no server yet, each with the time at which it began."""
         self._is_stopped = False
 
     @property
@@ -68,7 +70,7 @@ class DirectCalls:
         if self._is_stopped:  # `stop` may have missed it.
             self._end(call, _stopped())
         else:
-            call_soon(self._begin, call)
+            call_soon(self._begin, call, runtime.monotonic())
         return call
 
     def stop(self) -> None:
@@ -79,19 +81,47 @@ class DirectCalls:
         for task in self._tasks.values():
             task.cancel()
 
-    def _begin(self, call: SingleCall) -> None:
-        servers = [self._available[name] for name in self._router.capable(call.step) if name in self._available]
-        if call.has_ended or not servers:
-            self._end(call, None)
-            return
-        server = min(servers, key=lambda each: self._counts[each.member.name] / each.member.slots)
+    def send_waiting(self) -> None:
+        """Give servers the calls that wait for one. Call it when the available servers or their slots have changed."""
+        for function in tuple(self._queues):
+            self._send_from_queue(function)
+
+    def _begin(self, call: SingleCall, began_s: float) -> None:
+        call.node = next(iter(self._router.capable(call.step)), None)  # A load test counts its wait there.
+        self._queues.setdefault(call.step.function, deque()).append((call, began_s))
+        self._send_from_queue(call.step.function)
+
+    def _send_from_queue(self, function: FunctionName) -> None:
+        queue = self._queues[function]
+        while queue:
+            call, began_s = queue[0]
+            servers = [self._available[name] for name in self._router.capable(call.step) if name in self._available]
+            # Among several, the first free slot gets the call. A single one gets all, and then adds slots sooner.
+            free = servers if len(servers) == 1 else list(filter(self._has_free_slot, servers))
+            if call.has_ended or not servers:
+                self._end(call, None)
+            elif free:
+                self._send(call, began_s, min(free, key=self._load_of))
+            else:
+                return
+            queue.popleft()
+        del self._queues[function]
+
+    def _has_free_slot(self, server: MpregCalls) -> bool:
+        return self._counts[server.member.name] < server.member.slots
+
+    def _load_of(self, server: MpregCalls) -> float:
+        """Return the calls for each slot, with those of runs."""
+        return (self._counts[server.member.name] + server.executor.unfinished) / server.member.slots
+
+    def _send(self, call: SingleCall, began_s: float, server: MpregCalls) -> None:
         name = call.node = server.member.name
         self._counts[name] += 1
-        task = self._tasks[call.id] = asyncio.ensure_future(self._make(call, server))
+        task = self._tasks[call.id] = asyncio.ensure_future(self._make(call, began_s, server))
         task.add_done_callback(partial(self._forget, call, name))
 
-    async def _make(self, call: SingleCall, server: MpregCalls) -> None:
-        step, began_s = call.step, runtime.monotonic()
+    async def _make(self, call: SingleCall, began_s: float, server: MpregCalls) -> None:
+        step = call.step
 
         def note_sent() -> None:
             call.waited_s = runtime.monotonic() - began_s
@@ -113,11 +143,13 @@ class DirectCalls:
     def _cancel(self, call: RunId) -> None:
         if (task := self._tasks.get(call)) is not None:
             task.cancel()
+        self._calls.pop(call, None)
 
     def _forget(self, call: SingleCall, server: NodeName, _: asyncio.Task[None]) -> None:
         del self._tasks[call.id]
         self._calls.pop(call.id, None)
         self._counts[server] -= 1
+        self.send_waiting()
 
     def _end(self, call: SingleCall, answer: Answer) -> None:
         self._calls.pop(call.id, None)

@@ -316,6 +316,7 @@ class MpregPeers:
         self._router.update(member)
         # Other nodes are preferred, because values lose their types when they are converted to JSON.
         self._router.doubt(member.name)
+        self.direct.send_waiting()
 
     def _remove_member(self, name: NodeName) -> None:
         calling = self._available.pop(name, None)
@@ -323,6 +324,7 @@ class MpregPeers:
             calling.executor.stop()
             self._router.remove(name)
             self._lost(name)
+            self.direct.send_waiting()
 
     # --- connections ---
 

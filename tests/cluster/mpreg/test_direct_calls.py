@@ -6,7 +6,7 @@ import threading
 
 import pytest
 
-from mpreg_lab import load_test
+from mpreg_lab import Step, Workflow, load_test
 from mpreg_lab.errors import ClusterStoppedError, NodeLostError, RoutingError, UnserialisableArgumentError
 from mpreg_lab.node.mpreg import mpreg_servers
 from mpreg_lab.node.mpreg.mpreg_servers import SLOTS
@@ -137,3 +137,22 @@ def test_a_load_test_counts_the_wait_for_a_slot(theirs, connected, held):
     load = load_test(cluster, "nap", args=(0.05,), callers=4 * SLOTS, requests=20 * SLOTS)
 
     assert load.bottleneck.cause == "slots"
+
+
+async def test_a_call_avoids_the_server_of_a_run_and_takes_the_first_free_slot(theirs, connected, held):
+    busy = theirs.start({"hold": held.call, "who": lambda: "busy"})
+    theirs.start({"hold": lambda x: x, "who": lambda: "idle"})
+    cluster = connected(busy)
+    until(lambda: all(node.functions for node in cluster.nodes.values()))
+    run = cluster.submit(Workflow([Step("s", "hold", ("of the run",), node=busy.name)]))
+    until(lambda: held.started)
+    assert [cluster.call("who") for _ in range(3)] == ["idle"] * 3
+
+    calls = await begun(cluster, range(6 * SLOTS))
+    answered = asyncio.as_completed(calls)
+    for _ in range(5 * SLOTS):
+        await next(answered)
+
+    held.released.set()
+    assert run.wait()["s"] == "of the run"
+    assert await asyncio.gather(*calls) == list(range(6 * SLOTS))
