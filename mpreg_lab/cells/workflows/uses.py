@@ -10,7 +10,7 @@ from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any
 
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
-from mpreg_lab.cells.reading.objects import Place
+from mpreg_lab.cells.reading.objects import Place, Trait
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.effects import POLICY, Effect
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
@@ -344,8 +344,9 @@ def _effects_of(statement: Statement) -> Iterator[Effect]:
 
 def _may_hide_change(statement: Statement, namespace: Mapping[str, object]) -> bool:
     """Comparing the inputs of each item would slow down brief fan-outs, so for these the code must give a hint."""
-    if statement.effects.hidden:
-        return True
+    if hidden := statement.effects.hidden:
+        # Saving a figure lays it out, which is no change that the run would miss.
+        return not (statement.effects.writes_file and all(Trait.FIGURE in each.traits for each in hidden))
     return not statement.written.is_fan_out and not is_brief([statement.node], namespace)
 
 

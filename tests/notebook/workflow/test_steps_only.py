@@ -171,3 +171,13 @@ def test_a_result_is_written_before_a_later_line_replaces_it(notebook, later):
     assert notebook.ev("con.execute('select * from t').fetchall()") == [(1.0,), (2.0,), (3.0,)]
     assert len(notebook.user_ns["run"]["table"]) == 1
     define(notebook, "con.close()")
+
+
+def test_a_function_that_saves_a_figure_has_not_changed_it(notebook, tmp_path):
+    define(notebook, "import matplotlib.pyplot as plt\ndef save(figure, path): return figure.savefig(path)")
+    define(notebook, "def chart():\n    figure, axes = plt.subplots()\n    plt.close(figure)\n    return figure")
+
+    said = execute(notebook, f"figure = chart()\nsaved = save(figure, {str(tmp_path / 'chart.png')!r})")
+
+    assert (tmp_path / "chart.png").exists()
+    assert "copy" not in said
