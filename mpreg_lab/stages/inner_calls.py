@@ -206,10 +206,15 @@ def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> tuple[dict[obje
             writing_lines.add(statement.node.lineno)
     # The notebook makes the other calls before the run. None may do anything that a call above it must not see.
     last = max((_start(call) for call, each in judgements.items() if _has_effects(each)), default=(0, 0))
+    # Nor may they print before such a call does.
+    inside = {position_of(part) for call in own for part in ast.walk(call) if isinstance(part, ast.Call)}
+    printing = [call for call, each in judgements.items() if Act.PRINTS in each.facts.effects.acts]
+    last_print = max((_start(call) for call in printing if position_of(call) not in inside), default=(0, 0))
+    early = [call for call in printing if _start(call) < last_print]
     leaving: dict[object, Judgement] = {
         position_of(call): judgements[call]
         for call in own
-        if call in judgements and not judgements[call].must_stay and _start(call) > last
+        if call in judgements and not judgements[call].must_stay and _start(call) > last and call not in early
     }
     return leaving, writing_lines
 

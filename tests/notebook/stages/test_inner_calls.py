@@ -78,6 +78,11 @@ def test_their_prints_and_warnings_appear_in_the_order_of_python(notebook):
     assert [line for line in said.splitlines() if line.startswith("call")] == ["call 0", "call 2", "call 2", "call 3"]
     assert "old is old" in said
 
+    said = execute(notebook, "a = both(loud(1), fit(1))\nb = fit(round(loud(2)))\nc = fit(loud(3))")
+
+    assert list(notebook.user_ns["run"].record.steps) == ["fit(1)", "a", "b", "loud(3)", "c"]
+    assert [line for line in said.splitlines() if line.startswith("call")] == ["call 1", "call 2", "call 3"]
+
 
 def test_they_never_come_from_the_cache_but_the_call_around_them_does(notebook):
     ids = set()
