@@ -132,6 +132,8 @@ class LostChanges:
             viewer = self._viewer(holder, statements)
             if (has_reader or entangled) and viewer in _AFTERWARDS and not self._uses.assigns:
                 viewer = ""  # One warning is enough, and that about a line is the more urgent one.
+            if viewer in _AFTERWARDS and not self._uses.assigns and all(use.only_saves_figure for use in statements):
+                viewer = ""
             is_seen_sooner = not viewer or (viewer in _AFTERWARDS and not self._uses.assigns)
             if is_seen_sooner and is_shared and not changed.is_replaced:
                 viewer = "the other items"

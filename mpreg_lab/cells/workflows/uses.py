@@ -52,6 +52,7 @@ class Use:
         can_repeat: Whether `POLICY` allows a second run of it.
         needs_step: Whether the notebook cannot run it, as with options or a function that only the cluster has.
         may_hide_change: Whether it may change an input in a way that the cell does not follow.
+        only_saves_figure: Whether that input is a figure which it saves. Saving lays a figure out, and loses nothing.
         has_local_items: Whether it is a fan-out whose code makes values that cannot be sent.
         is_assignment: Whether it only assigns variables.
         accumulates: See the function.
@@ -84,6 +85,7 @@ class Use:
     can_repeat: bool
     needs_step: bool
     may_hide_change: bool
+    only_saves_figure: bool
     has_local_items: bool
     is_assignment: bool
     accumulates: bool
@@ -286,6 +288,7 @@ def uses_of(
             can_repeat=all(POLICY[effect].can_repeat for effect in _effects_of(statement)),
             needs_step=_needs_step(statement, flow),
             may_hide_change=_may_hide_change(statement, namespace),
+            only_saves_figure=_only_saves_figure(statement),
             has_local_items=statement.written.is_fan_out and bool(statement.effects.local),
             is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
             accumulates=accumulates(statement),
@@ -344,10 +347,14 @@ def _effects_of(statement: Statement) -> Iterator[Effect]:
 
 def _may_hide_change(statement: Statement, namespace: Mapping[str, object]) -> bool:
     """Comparing the inputs of each item would slow down brief fan-outs, so for these the code must give a hint."""
-    if hidden := statement.effects.hidden:
-        # Saving a figure lays it out, which is no change that the run would miss.
-        return not (statement.effects.writes_file and all(Trait.FIGURE in each.traits for each in hidden))
+    if statement.effects.hidden:
+        return True
     return not statement.written.is_fan_out and not is_brief([statement.node], namespace)
+
+
+def _only_saves_figure(statement: Statement) -> bool:
+    hidden = statement.effects.hidden
+    return statement.effects.writes_file and bool(hidden) and all(Trait.FIGURE in each.traits for each in hidden)
 
 
 def _needs_step(statement: Statement, flow: Flow) -> bool:

@@ -177,7 +177,7 @@ def test_a_function_that_saves_a_figure_has_not_changed_it(notebook, tmp_path):
     define(notebook, "import matplotlib.pyplot as plt\ndef save(figure, path): return figure.savefig(path)")
     define(notebook, "def chart():\n    figure, axes = plt.subplots()\n    plt.close(figure)\n    return figure")
 
-    said = execute(notebook, f"figure = chart()\nsaved = save(figure, {str(tmp_path / 'chart.png')!r})")
+    cell = f"figure = chart()\nsaved = save(figure, {str(tmp_path / 'chart.png')!r})"
 
+    assert "copy" not in execute(notebook, cell) + execute(notebook, cell, "--cache")
     assert (tmp_path / "chart.png").exists()
-    assert "copy" not in said
