@@ -710,7 +710,7 @@ class Flow:
             name for name in seeing if name in statement.changed or not has(reach(self._before(name)), Trait.LOCAL)
         ]
         results = [name for name in seeing if name in self.latest]
-        iterators = [name for name in results if has(self._before(name), Trait.ITERATOR)]
+        iterators = [name for name in results if has(self._before(name), Trait.USED_UP)]
         self._used_iterators.update(iterators)
         is_for_run = not statement.changed and not iterators and self._can_keep_for_run(statement, seeing)
         is_unseen_fit = not is_for_run and self._is_unseen_fit(statement, seeing)
