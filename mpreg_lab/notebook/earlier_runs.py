@@ -32,16 +32,18 @@ class Mentioned(NamedTuple):
 
     Attributes:
         read: Those that it may read before it assigns them.
+        further_down: Those that it reads before it assigns them too, but that mean its own steps: see `own_steps`.
     """
 
     read: set[str]
     assigned: set[str]
     called: set[str]
+    further_down: set[str]
 
 
 def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
     """Return the names in the text of a cell. There are none if it is invalid, which its parser reports."""
-    found = Mentioned(set(), set(), set())
+    found = Mentioned(set(), set(), set(), set())
     with suppress(SyntaxError, NotationError, RecursionError, MemoryError):
         reader = Reader(Existing({}), (), ())
         certain: set[str] = set()
@@ -57,7 +59,8 @@ def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
             found.called.update(function.id for function in functions if isinstance(function, ast.Name))
         found.read.update(in_functions - certain)
         if early := (found.read & found.assigned) - found.called:
-            found.read.difference_update(early & own_steps(Source(text, variables), variables))
+            found.further_down.update(early & own_steps(Source(text, variables), variables))
+            found.read.difference_update(found.further_down)
     return found
 
 

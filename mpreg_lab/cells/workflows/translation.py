@@ -17,7 +17,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import all_names, assignment, at, copied_tree, load
 from mpreg_lab.errors import NotationError
 from mpreg_lab.libraries import catalog
@@ -55,7 +55,6 @@ from .rewriting import (
     is_too_long,
     kind_of_option,
     note_functions,
-    read_by,
     statements_of,
     with_calls_apart,
     with_options,
@@ -143,9 +142,7 @@ def translate(
     if stays:
         rules = dataclasses.replace(rules, here=len(written), reason=stays)
     if not has_only_steps:
-        # The result of an earlier cell can be that of an earlier execution, which a line further down replaces.
-        replaced = set() if assigns else {*earlier} - _continued_names(written)
-        ordered = in_order(written, {*namespace, *vars(builtins)} - replaced)
+        ordered = in_order(written, {*namespace, *vars(builtins)})
     written, early = ordered or (written, {})
     refuse_later_names(source, [each.node for each in written], stated)
     doubts = [
@@ -170,11 +167,6 @@ def translate(
                 raise
     translated.only_waits = cell is not None and cell.only_waits
     return translated
-
-
-def _continued_names(written: Sequence[Written]) -> set[str]:
-    """Return the variables whose lines use their older values, as in `rows = sorted(rows)`."""
-    return {name for each in written for name in read_by(each.node).intersection(assigned_names(each.node))}
 
 
 def _keep_notation(

@@ -388,6 +388,11 @@ class CellNames:
                 terminal.warn(f"{said}, {self._remedy(name, source)}")
         return found
 
+    def hidden_results(self, mentioned: Mentioned) -> list[str]:
+        """Return the names that mean steps further down, where plain Python would use the results of earlier cells."""
+        sources = {name: self._source_of(name) for name in sorted(mentioned.further_down - self._variables.keys())}
+        return [name for name, source in sources.items() if source and name not in source.cell.out_of_order]
+
     def origins(self, names: Iterable[str], earlier: Collection[str]) -> dict[str, Execution]:
         """Return the executions from which some names have their values.
 

@@ -161,7 +161,8 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     read, cell = built.read, built.read.cell
     execution = _begin_execution(built) if cell.continues is None else cell.continues.execution
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
-    out_of_order = (read.mentioned.assigned & read.mentioned.read) - read.earlier.keys()
+    mentioned = read.mentioned
+    out_of_order = ((mentioned.assigned & mentioned.read) - read.earlier.keys()) | mentioned.further_down
     noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
     noted.own_variables = cell.variables if cell.has_own_variables else None
     return noted

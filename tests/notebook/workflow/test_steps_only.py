@@ -162,6 +162,19 @@ def test_a_line_that_continues_the_result_of_an_earlier_cell_stays_below_its_rea
     assert (notebook.user_ns["run"]["before"], notebook.user_ns["run"]["after"]) == (3, 2)
 
 
+def test_a_step_further_down_hides_the_result_of_an_earlier_cell_only_with_a_message(notebook):
+    replacing = "before = len(ranked)\nranked = list('ab')"
+    execute(notebook, "ranked = sorted(prices)")
+    execute(notebook, f"{replacing}\nif before:\n    after = len(ranked)")
+    assert (notebook.user_ns["run"]["before"], notebook.user_ns["run"]["after"]) == (3, 2)
+
+    execute(notebook, "ranked = sorted(prices)")
+    assert "'ranked' is the step further down" in execute(notebook, replacing)
+    assert "further down" not in execute(notebook, replacing)
+    execute(notebook, "before = len(ranked)\nranked = list('abcd')\nif before:\n    pass")
+    assert notebook.user_ns["run"]["before"] == 4
+
+
 @pytest.mark.parametrize("later", ["table.head(1)", "pd.DataFrame({'y': [0]})"])
 def test_a_result_is_written_before_a_later_line_replaces_it(notebook, later):
     define(notebook, "import sqlite3\ncon = sqlite3.connect(':memory:')\ndef filled(table): return table.fillna(2)")
