@@ -140,11 +140,11 @@ def measure(calls: int = 1000, rounds: int = 20) -> list[Figure]:
             _figure("a call over a websocket", one_by_one, "a socket and back", socket_us),
             Figure(f"{calls:,} such calls at once", together, together_s * 1e6 / calls, "a socket and back", socket_us),
         ]
-        for what, chain in ((f"a step of {calls:,} in a row", True), (f"a step of {calls:,} at once", False)):
+        for order, chain in (("in a row", True), ("at once", False)):
             whole = workflow(calls, chain=chain)
             times = [time_us / calls for time_us in _each(lambda whole=whole: cluster.run(whole), rounds)]  # type: ignore[misc]
             floor_us = statistics.median(asyncio.run(workflow_floor(whole)) for _ in range(rounds))
-            figures.append(_figure(what, times, "a step without a cluster", floor_us))
+            figures.append(_figure(f"a step of {calls:,} {order}", times, f"{order}, no cluster", floor_us))
     return figures
 
 

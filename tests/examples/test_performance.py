@@ -23,8 +23,8 @@ def test_everything_is_measured_against_a_baseline():
         ("a call in this process", 30, "another thread and back"),
         ("a call over a websocket", 30, "a socket and back"),
         ("30 such calls at once", 30, "a socket and back"),
-        ("a step of 30 in a row", 3, "a step without a cluster"),
-        ("a step of 30 at once", 3, "a step without a cluster"),
+        ("a step of 30 in a row", 3, "in a row, no cluster"),
+        ("a step of 30 at once", 3, "at once, no cluster"),
     ]
     for figure in figures:
         assert min(figure.times_us) > 0
