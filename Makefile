@@ -51,7 +51,7 @@ lock: $(READY)
 
 # Records the animation of the README, and takes the screenshots of the README and the manual.
 # Nothing else should run on the machine, because the pictures show times. An entry is SCREENSHOT:IMAGE, or one name for both.
-IMAGES := readme_load readme_stages readme_sweep readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
+IMAGES := readme_load readme_sweep readme_latency latency_tail readme_slow_cell:slow_cell first_loop first_workflow first_results first_timeline \
 	first_step loop_stages loop_light_done_results:loop_results pipeline_light_edited_graph:pipeline faults_timeline \
 	cluster_partition:cluster_view notebook-graph:notebook_graph load_levels_light_1280:load_levels
 images: $(READY)

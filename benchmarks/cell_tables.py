@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import takewhile
 from pathlib import Path
 from typing import NamedTuple
 
@@ -13,8 +12,6 @@ PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow --assign"
 MAGICS = (WORKFLOW, PARALLEL)
 _SHORTEST_S = 0.1
 """A briefer cell measures only the fixed cost of a magic, so its ratio to plain Python means nothing."""
-_GAIN = 0.9
-"""The share of the plain time up to which an execution counts as faster. The text calls the saving "a tenth"."""
 
 
 class Row(NamedTuple):
@@ -64,18 +61,6 @@ def table_of_lengths(lengths: Sequence[Length]) -> str:
     return "\n".join(lines)
 
 
-def first_gain(lengths: Sequence[Length]) -> str:
-    """Say from which of these ascending lengths on each magic gains. A gain below a length that loses is chance."""
-    lines = ["In a loop of independent model fits, the first execution saves at least a tenth of the time:", ""]
-    for magic in MAGICS:
-        shortest = _shortest_gain(lengths, magic)
-        if shortest is None:
-            lines.append(f"- with `{magic}`, not even if the plain loop takes {lengths[-1].plain_s:.1f} s.")
-        else:
-            lines.append(f"- with `{magic}`, if the plain loop takes {shortest.plain_s:.1f} s or more.")
-    return "\n".join(lines)
-
-
 def for_readme(rows: Sequence[Row]) -> list[Row]:
     """Return the best, the median and the worst cell of each magic, by their second execution."""
     chosen = []
@@ -87,19 +72,14 @@ def for_readme(rows: Sequence[Row]) -> list[Row]:
 
 
 def write(rows: Sequence[Row], lengths: Sequence[Length], after_load: str, footer: str, root: Path) -> None:
-    """Write six rows and the lengths that gain into the README, and all else into the page of measurements."""
+    """Write six rows into the README, and all else into the page of measurements."""
     chosen = for_readme(rows)
     others = [row for row in rows if row not in chosen]
-    in_readme = [table_of(chosen), footer, first_gain(lengths)]
-    method = "This table shows from what length a loop gains the first time. Each item cross-validates a forest:"
+    in_readme = [table_of(chosen), footer]
+    method = "This table has the first execution of one loop at several lengths. Each item cross-validates a forest:"
     in_manual = [table_of(others), after_load, method, table_of_lengths(lengths), footer]
     replace_section(root / "README.md", "cells", "\n\n".join(in_readme))
     replace_section(root / "docs/reference/measurements.md", "cells", "\n\n".join(in_manual))
-
-
-def _shortest_gain(lengths: Sequence[Length], magic: str) -> Length | None:
-    gaining = list(takewhile(lambda length: length.magics_s[magic] <= _GAIN * length.plain_s, reversed(lengths)))
-    return gaining[-1] if gaining else None
 
 
 def _figures(*seconds: float) -> str:

@@ -18,7 +18,7 @@ from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS
 
 DOCS = Path(__file__).parents[1] / "docs"
 PAGES = (DOCS / "reference/magics.md", DOCS / "reference/options.md")
-_COMMON_FLAGS = ("--help", "-c, --cluster CLUSTER")
+_COMMON_FLAGS = ("--help", "-c CLUSTER")
 
 
 def outdated() -> dict[Path, str]:
@@ -63,7 +63,7 @@ def _commands() -> Iterator[str]:
     """Yield a row for each command. `%mpreg help COMMAND` describes its arguments."""
     rows = []
     for command in COMMANDS.values():
-        flags = [option.written.split(", ")[-1] for option in command.options if option.written not in _COMMON_FLAGS]
+        flags = [option.written for option in command.options if option.written not in _COMMON_FLAGS]
         usage = " ".join([command.usage.removeprefix("%mpreg ").removesuffix(" [options]"), *map("[{}]".format, flags)])
         rows.append((f"`{usage}`", command.summary))
     return _table("command", "effect", rows)
@@ -76,8 +76,6 @@ def _command(command: Command) -> Iterator[str]:
         if argument.written != "--help":
             yield f"- `{argument.written}`: {argument.described}"
     yield ""
-    if command.examples:
-        yield from _table("example", "", ((f"`{line}`", what) for line, what in command.examples.items()))
 
 
 def _table(left: str, right: str, rows: Iterable[tuple[str, str]]) -> Iterator[str]:

@@ -76,7 +76,7 @@ jobs:
       - uses: actions/setup-python@v5
         with:
           python-version: ${{ matrix.python }}
-      # The commands of the README. Each is a step, because only the last command of a step decides whether it fails.
+      # The commands of docs/reference/platforms.md. Each is a step, because only the last command of a step can fail it.
       - run: py -m venv .venv
       - run: .venv\Scripts\pip install -c constraints.txt -e .
       - run: .venv\Scripts\mpreg-lab demo

@@ -25,6 +25,8 @@ _WIDTH = 80
 _COLUMN = 26
 _MEANS_JOBS = re.compile(r"-n$|--((n|num|max)[-_]?)?(workers|jobs|cores|cpus|processes|procs?)\b")
 """What other tools call the option --jobs."""
+_SHOWN_SHORT = ("-c", "-o", "-r")
+"""Help shows one spelling of an option: these, which the manual uses, or else the long one."""
 
 
 # --- values -------------------------------------------------------------------------------------------------------
@@ -129,10 +131,11 @@ class Parameter(NamedTuple):
 
     @property
     def written(self) -> str:
-        """As help shows it: `-o, --out NAME`."""
+        """As help shows it: `--timeout SECONDS`."""
         value = self.placeholder
         if self.flags:
-            return f"{', '.join(self.flags)} {value}{' ...' * self.takes_several}".rstrip()
+            flag = self.flags[0] if self.flags[0] in _SHOWN_SHORT else self.flags[-1]
+            return f"{flag} {value}{' ...' * self.takes_several}".rstrip()
         return {"": value, "?": f"[{value}]", "*": f"[{value} ...]", "+": f"{value} ..."}[self.nargs]
 
     @property

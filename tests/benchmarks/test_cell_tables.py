@@ -3,10 +3,8 @@
 import re
 import shutil
 
-import pytest
-
 import mpreg_lab
-from benchmarks.cell_tables import MAGICS, PARALLEL, WORKFLOW, Length, Row, first_gain, write
+from benchmarks.cell_tables import MAGICS, PARALLEL, WORKFLOW, Length, Row, write
 from benchmarks.machine import describe_machine
 from tests.docs.pages import ROOT
 
@@ -23,28 +21,10 @@ def test_the_readme_gets_the_best_the_median_and_the_worst_of_each_magic_and_the
     assert re.findall(r"\| takes (\d)", readme) == ["1", "3", "5", "1", "3", "5"]
     assert re.findall(r"\| takes (\d)", manual) == ["4", "2", "0", "4", "2"]
     assert "| takes 1 | 3.0 |  |  | 9.0 | 1.0 |" in readme
-    assert "8.0 s or more" in readme
+    assert "| plain Python | 8.0 |" in manual
     assert f"| `{PARALLEL}` | 5.0 |" in manual
     assert "Machine: a test." in readme
     assert "Machine: a test." in manual
-
-
-@pytest.mark.parametrize(
-    ("seconds", "expected"),
-    [
-        ((3, 3.5, 5), "if the plain loop takes 4.0 s or more"),
-        ((3, 3.7, 5), "if the plain loop takes 8.0 s or more"),
-        ((1, 5, 5), "if the plain loop takes 8.0 s or more"),
-        ((1, 2, 8), "not even if the plain loop takes 8.0 s"),
-    ],
-)
-def test_a_length_gains_if_it_and_all_longer_ones_save_a_tenth(seconds, expected):
-    lengths = [Length(n, n, {WORKFLOW: first_s, PARALLEL: 1}) for n, first_s in zip((2, 4, 8), seconds, strict=True)]
-
-    text = first_gain(lengths)
-
-    assert f"`{WORKFLOW}`, {expected}" in text
-    assert f"`{PARALLEL}`, if the plain loop takes 2.0 s or more" in text
 
 
 def test_a_table_names_its_version_and_an_inherited_limit_on_threads(monkeypatch):

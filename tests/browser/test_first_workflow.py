@@ -14,7 +14,7 @@ WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 README = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
-START, FIRST, CLUSTER, _, _, LOAD, _, SWEEP, LOOP, SLOW = README
+START, FIRST, SWEEP, SLOW, CLUSTER, _, _, LOAD, _ = README
 UNTIL_PREPARED = """
 import asyncio, sys
 from mpreg_lab.cluster.templates import is_template_importing
@@ -73,16 +73,6 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     expect(tab).to_contain_text("Where the time went")
     expect(tab).to_contain_text("without the wait for a busy slot")
     lab.screenshot("readme_latency", view)
-
-
-def test_the_loop_of_the_readme_has_two_stages(lab: Lab):
-    lab.open("readme_stages.ipynb", notebook_of([START, FIRST, LOOP]))
-    assert lab.run_all()
-    view = lab.output(2).locator(".mpreg-run")
-
-    expect(view.locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
-    expect(view.get_by_role("gridcell", name="C=10: done")).to_have_count(2)
-    lab.screenshot("readme_stages", view)
 
 
 def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):

@@ -11,7 +11,8 @@ from jupyter_client.manager import run_kernel
 from tests.docs.pages import ROOT, blocks
 
 CELLS = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
-START, FIRST, CLUSTER, ROUTED, _, LOAD, STOP, SWEEP, STAGES, SLOW = CELLS
+START, FIRST, SWEEP, SLOW, CLUSTER, ROUTED, _, LOAD, STOP = CELLS
+GUIDE = [block.text for block in blocks(ROOT / "docs/guide/workflows.md")]
 
 
 class Notebook:
@@ -90,11 +91,18 @@ def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
     assert found == [folds.tolist() for folds in notebook.plain["grid"]]
 
 
-def test_a_loop_has_stages_and_the_output_of_plain_python(notebook):
-    assert notebook.run(STAGES) == notebook.run_plainly(STAGES)
+def test_the_loop_of_the_guide_has_stages_and_the_output_of_plain_python(notebook):
+    start, helper, loop = (
+        next(cell for cell in GUIDE if text in cell) for text in ("def load", "def sales_of", "for shop in")
+    )
+    for cell in (start, f"\n{helper}"):
+        notebook.run(cell)
+        notebook.run_plainly(cell)
 
-    assert notebook.value("automatic.runs[-1]['errors']") == notebook.plain["errors"]
-    assert notebook.value("[len(automatic.runs[-1].frame(stage)) for stage in ('predicted', 'wrong')]") == [3, 3]
+    assert notebook.run(loop) == notebook.run_plainly(loop)
+
+    assert notebook.value("run['by_shop']") == notebook.plain["by_shop"]
+    assert notebook.value("[len(run.frame(stage)) for stage in ('part', 'amount')]") == [3, 3]
 
 
 def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):

@@ -25,6 +25,16 @@ def test_help_describes_every_argument_in_80_columns(command: Command):
         assert argument.text
 
 
+def test_help_shows_one_spelling_of_an_option_and_the_other_still_works(monkeypatch: pytest.MonkeyPatch):
+    monkeypatch.setattr(WORKFLOW, "function", lambda target, *words, **options: options)
+
+    shown = {word.rstrip(",") for word in WORKFLOW.help().split()}
+    options = WORKFLOW.call(None, ["--out", "run", "--cluster", "lab", "-j", "2"])
+
+    assert shown & {"-o", "--out", "-c", "--cluster", "-j", "--jobs"} == {"-o", "-c", "--jobs"}
+    assert (options["out"], options["cluster"], options["jobs"]) == ("run", "lab", 2)
+
+
 @pytest.mark.parametrize("command", [c for c in ALL if c.examples], ids=lambda command: command.magic)
 def test_examples_of_the_help_can_be_read(command: Command, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr(command, "function", lambda target, *words, **options: "read")

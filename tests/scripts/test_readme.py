@@ -19,10 +19,15 @@ def test_the_readme_has_exactly_the_two_commands_that_the_check_runs():
     assert all(len(command.splitlines()) == 1 for command in commands().values())
 
 
-def test_the_github_workflow_runs_the_commands_of_the_readme_for_windows():
+def test_the_readme_has_at_most_220_lines():
+    assert len(README.splitlines()) <= 220
+
+
+def test_the_github_workflow_runs_the_commands_of_the_manual_for_windows():
     workflow = (ROOT / ".github" / "workflows" / "check.yml").read_text(encoding="utf-8")
     job = workflow[workflow.index("  windows:") : workflow.index("  macos:")]
-    lines = "".join(re.findall(r"^```bat\n(.*?)^```$", README, re.MULTILINE | re.DOTALL)).splitlines()
+    page = (ROOT / "docs/reference/platforms.md").read_text(encoding="utf-8")
+    lines = "".join(re.findall(r"^```bat\n(.*?)^```$", page, re.MULTILINE | re.DOTALL)).splitlines()
 
     assert lines == re.findall(r"- run: (.+)", job) != []
 
