@@ -20,7 +20,6 @@ from mpreg_lab.examples import offer
 from mpreg_lab.examples.data_pipeline import SPECIES, penguins_text
 from mpreg_lab.examples.ml_inference import FUNCTIONS, NAMES, homes, nodes, workflow
 
-pytestmark = pytest.mark.slow
 SEED = 2007
 
 
@@ -81,6 +80,7 @@ def test_the_test_data_is_not_used_for_training(run: Run, parts):
     assert not {tuple(row) for row in run["parts"].train} & {tuple(row) for row in run["parts"].test}
 
 
+@pytest.mark.slow
 def test_importance_is_what_shuffling_costs(run: Run, parts):
     train, test, train_female, test_female = parts
     alone = make_pipeline(StandardScaler(), LogisticRegression()).fit(train, train_female)
@@ -116,6 +116,7 @@ def test_the_same_seed_gives_the_same_report_in_processes_too(run: Run):
     assert run_it(where=where, processes=True)["report"] == run["report"]
 
 
+@pytest.mark.slow
 def test_steps_on_threads_do_not_race_for_the_filters_of_warnings():
     interval_s = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)  # The race then happens in nearly every run.
@@ -130,5 +131,6 @@ def test_steps_on_threads_do_not_race_for_the_filters_of_warnings():
     assert [str(each.message) for each in warned] == []
 
 
+@pytest.mark.slow
 def test_another_seed_gives_another_split(run: Run):
     assert run_it(seed=1)["report"] != run["report"]

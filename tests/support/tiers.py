@@ -32,6 +32,11 @@ CENTRAL = (
     "cluster/runs/test_rerun.py",
     "cluster/sending/test_placement.py",
     "cluster/test_local.py",
+    "docs/test_settings.py",
+    "examples/test_data_pipeline.py",
+    "examples/test_ml_inference.py",
+    "examples/test_monitoring.py",
+    "examples/test_order_processing.py",
     "notebook/display/test_run_display.py",
     "notebook/lineage/test_cell_names.py",
     "notebook/magics/test_load_cell.py",
@@ -44,7 +49,7 @@ CENTRAL = (
     "simulation/test_latency.py",
     "simulation/test_load.py",
 )
-"""The files in those folders that count as unit tests: the ordinary use of clients, clusters and the magics."""
+"""The files in those folders that count as unit tests: ordinary clients, clusters and magics, and the four workflows."""
 _MOST_WORKERS = 8
 """Each worker imports all libraries, and starts nodes of its own."""
 
