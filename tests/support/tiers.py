@@ -49,7 +49,7 @@ CENTRAL = (
     "simulation/test_latency.py",
     "simulation/test_load.py",
 )
-"""The files in those folders that count as unit tests: ordinary clients, clusters and magics, and the four workflows."""
+"""The files in those folders that count as unit tests: ordinary clients, clusters, magics and examples."""
 _MOST_WORKERS = 8
 """Each worker imports all libraries, and starts nodes of its own."""
 
