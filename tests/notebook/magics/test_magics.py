@@ -146,7 +146,17 @@ def test_help_lists_all_options_and_the_notation(shell: InteractiveShell):
     with capture_output() as shown:
         shell.run_cell("%%mpreg_workflow --help\n")
 
-    for word in ("--cluster", "--out", "--timeout", "--dry-run", "--plain", "retries(", "timeout(", "node(", "@"):
+    for word in (
+        "-c CLUSTER",
+        "-o VARIABLE",
+        "--timeout",
+        "--dry-run",
+        "--plain",
+        "retries(",
+        "timeout(",
+        "node(",
+        "@",
+    ):
         assert word in shown.stdout
 
 
