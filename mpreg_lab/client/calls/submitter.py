@@ -249,7 +249,7 @@ class Submitter:
         refs = () if is_plain and not step.after else references(step)
         if not is_plain:
             check_arguments((_without_runs(step) if refs else step,))
-        if any(ref.run is None for ref in refs):
+        if refs and any(ref.run is None for ref in refs):
             validate(Workflow((step,)))  # It names the reference.
         step, kept = self._by_name(step) if waits else (step, None)
         if objects := self._prepare((step,), uses_earlier=bool(refs), doing="submit()", context=context):
@@ -259,13 +259,15 @@ class Submitter:
         has_own_locks = not is_plain and self._claim_locks(*step.args, *step.kwargs.values())
         while True:
             run = self._run_for_calls()
-            inputs = {(ref.run, ref.step): run.input_for(self.row_of(ref)) for ref in refs}
-            if None in inputs.values():
-                continue  # The run has just ended.
-            own = with_plain_waits(with_references(step, partial(_local, inputs)), {}) if refs else step
-            row = SubmittedStep(
-                run, run.name_of_call(step.name), own, tuple(dict.fromkeys(filter(None, inputs.values())))
-            )
+            own = step
+            needed: tuple[SubmittedStep, ...] = ()
+            if refs:
+                inputs = {(ref.run, ref.step): run.input_for(self.row_of(ref)) for ref in refs}
+                if None in inputs.values():
+                    continue  # The run has just ended.
+                own = with_plain_waits(with_references(step, partial(_local, inputs)), {})
+                needed = tuple(dict.fromkeys(filter(None, inputs.values())))
+            row = SubmittedStep(run, run.name_of_call(step.name), own, needed)
             arguments = own.args, own.kwargs
             if not is_plain and not aio._share_values and (waits or not aio._session.sends_bytes):
                 arguments = copied_arguments(own.args, own.kwargs, SubmittedMemo())

@@ -313,7 +313,10 @@ class FunctionRegistry:
         names = {step.function for step in steps}
         self._joined.check(names, self._placed)
         walked: dict[FunctionName, Parts] = {}
-        for name, placed in self._lazy_among(names).items():
+        for name in names:
+            placed = self._placed.get(name)
+            if placed is None or not placed.is_lazy:
+                continue
             # Before its large variables are compared, which `refresh` would do again.
             if self._versions.latest(name) is not placed.function or name in _with_timeout(steps):
                 return False
@@ -446,6 +449,9 @@ class FunctionRegistry:
         """Return the parts of the functions and arguments of some steps, and of classes that results can contain."""
         assert self._shared is not None
         uses = [Use(parts, (name,)) for name, parts in walked.items()]
+        is_single = len(steps) == 1 and not (objects or uses_earlier or steps[0].kwargs)
+        if is_single and _WITHOUT_CODE.issuperset(map(type, steps[0].args)):
+            return uses  # The usual future.
         values = {id(value): value for step in steps for value in (*step.args, *step.kwargs.values())}
         names = {step.function for step in steps}
         arguments = [value for value in (*values.values(), *objects) if type(value) not in _WITHOUT_CODE]

@@ -72,7 +72,7 @@ class SharedState:
 
     def is_current(self, uses: Iterable[Use]) -> bool:
         """Return whether the nodes have these parts as they are now. Can be called on any thread."""
-        return all(_key(use) in self._current for use in uses) and not self._files.loaded_again()
+        return all(map(self._current.__contains__, map(_key, uses))) and not self._files.loaded_again()
 
     async def update(self, uses: Collection[Use]) -> None:
         """Give the nodes the modules and classes that these parts use."""
