@@ -20,6 +20,7 @@ from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
+from mpreg_lab.values.comparing.object_parts import is_table
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
@@ -136,7 +137,7 @@ def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen
         if not isinstance(node, ast.Call):
             continue
         arguments = [*enumerate(node.args), *((keyword.arg, keyword.value) for keyword in node.keywords)]
-        if getattr(node.func, "attr", "") in _BY_COLUMNS and any(_lists(each, variable) for _, each in arguments):
+        if _takes_columns(node.func, names) and any(_lists(each, variable) for _, each in arguments):
             return True
         function = names.get(getattr(node.func, "id", ""))
         if type(function) is not FunctionType or is_library(function.__module__):
@@ -151,6 +152,13 @@ def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen
             if definition is not None and _is_column_name(parameter, definition, function.__globals__, seen):
                 return True
     return False
+
+
+def _takes_columns(function: ast.expr, names: Mapping[str, Any]) -> bool:
+    """Whether a function is `getattr`, or seems to be a method of a table."""
+    if not isinstance(function, ast.Attribute):
+        return getattr(function, "id", "") == "getattr"
+    return function.attr in _BY_COLUMNS or is_table(names.get(getattr(function.value, "id", "")))
 
 
 def _lists(node: ast.expr, variable: str) -> bool:

@@ -111,6 +111,8 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         ("last(table, each)", [2, 4]),
         ("via(each)", [2, 4]),
         ("int(table.sort_values(each).x.iloc[0])", [1, 1]),
+        ("int(table.nlargest(1, each).y.iloc[0])", [4, 4]),
+        ("int(getattr(table, each).sum())", [3, 7]),
         ("total(each)", [4, 6]),
         ("table.loc[1, each]", [2, 4]),
         ("table['y'][each['x'] - 1]", [3, 4]),
