@@ -123,7 +123,8 @@ def test_an_async_step_reports_its_changed_argument_and_variable(cluster):
         cluster.register(shell.user_ns["extend"])
         with pytest.warns(RuntimeWarning, match="has changed"):
             run = cluster.run(workflow)
-    findings = list(find(run.record.steps["longer"].printed, Findings))
+    table = run.record.table  # A row leaves the findings out.
+    findings = list(find(table.printed[list(table.names).index("longer")], Findings))
 
     assert [argument.slot for each in findings for argument in each.arguments] == [0]
     assert [change for each in findings for change in each.others] == [("seen", "value")]
