@@ -29,7 +29,7 @@ from mpreg_lab.values.comparing.sharing import occurrences_in
 from mpreg_lab.values.inspection.frontend import is_of_kernel
 from mpreg_lab.values.inspection.identity_tests import is_marker
 from mpreg_lab.values.inspection.moved_code import line_in_file
-from mpreg_lab.values.inspection.texts import is_formula, texts_in
+from mpreg_lab.values.inspection.texts import is_formula, is_users_variable, texts_in
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import is_local, parts_in
 
@@ -279,7 +279,7 @@ class Existing:
     def __init__(self, namespace: Mapping[str, object], *, loads_members: bool = True) -> None:
         self._loads_members = loads_members
         self.namespace = namespace
-        self._named = {id(value) for name, value in list(namespace.items()) if not name.startswith("_")}
+        self._named = {id(value) for name, value in list(namespace.items()) if is_users_variable(name)}
         self._known: dict[int, tuple[object, Object]] = {}
         self._addresses: dict[int, set[int]] = {}
         self._kinds: dict[int, tuple[bool, bool, bool]] = {}
@@ -302,7 +302,7 @@ class Existing:
             return
         for name, real in list(self.namespace.items()):
             is_empty = type(real) is FunctionType and not real.__closure__ and id(real) not in self._known
-            if not is_empty and name[:1] != "_" and name not in ("In", "Out"):
+            if not is_empty and is_users_variable(name):
                 yield name
 
     def share_memory(self, value: Iterable[Object]) -> bool:

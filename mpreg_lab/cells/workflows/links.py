@@ -27,6 +27,7 @@ from mpreg_lab.values.comparing.sharing import (
     shared_parts,
 )
 from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.texts import is_users_variable
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import UNPACKS, with_globals
@@ -334,7 +335,7 @@ class Links:
         """Yield the variables of the user that the cell leaves as they are."""
         for name, value in list(self._observed.variables.items()):
             is_gone = name in self._values or name in deleted
-            if not is_gone and not name.startswith("_") and name not in ("In", "Out"):
+            if not is_gone and is_users_variable(name):
                 yield name, value
 
     def _follow_change(self, step: str, name: str, deleted: Collection[str]) -> None:

@@ -21,6 +21,11 @@ _OF_IPYTHON = re.compile(r"In|Out|exit|quit|get_ipython|__\w+__|_+|_i+|_i?\d+|_[
 _LONGEST, _MOST_ITEMS = 10_000, 200
 
 
+def is_users_variable(name: str) -> bool:
+    """Whether a variable of a notebook is the user's, as `_table` is. IPython's `_3` and `Out` only keep outputs."""
+    return not _OF_IPYTHON.fullmatch(name) and not name.startswith(("_mpreg", "__"))
+
+
 def words_in(text: str) -> list[str]:
     """Return all words of a text that can be names of variables, except those that IPython defines."""
     return [name for name in _IDENTIFIER.findall(text) if not _OF_IPYTHON.fullmatch(name)]

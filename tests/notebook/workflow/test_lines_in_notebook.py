@@ -504,6 +504,27 @@ def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(
 
 
 @pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("name", ["groups", "_groups"])
+def test_an_earlier_groupby_has_the_change_above_a_write_whatever_its_name_is(notebook, flags, name):
+    run(notebook, f"{SALES}\n{name} = sales.groupby(lambda row: 0)")
+
+    execute(notebook, "sales['amount'] = [square(n) for n in range(len(sales))]\nstore.save(1)", flags)
+
+    names = notebook.user_ns
+    assert names[name].amount.sum()[0] == names["sales"].amount.sum() == 5
+
+
+@pytest.mark.parametrize("name", ["_", "_3", "__"])
+def test_an_output_that_ipython_keeps_does_not_hold_a_slow_call_in_the_notebook(notebook, name):
+    run(notebook, SALES)
+    notebook.user_ns[name] = notebook.user_ns["sales"].groupby(lambda row: 0)
+
+    execute(notebook, "sales['amount'] = [square(n) for n in range(len(sales))]\nstore.save(1)", "")
+
+    assert lines_of(notebook) == ([3], [2])
+
+
+@pytest.mark.parametrize("flags", ["--assign", ""])
 def test_the_run_has_what_the_lines_below_the_steps_change_in_place(notebook, flags):
     run(notebook, "scores = {}")
 
