@@ -34,7 +34,7 @@ from mpreg_lab.earlier_cells import texts_of
 from mpreg_lab.step_context import is_in_step
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.cell_lines import FOR_INNER_CALL, CellLine
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow
 from mpreg_lab.workflow.plan import map_steps
 from mpreg_lab.workflow.steps.blocks import DRAW, run_block, runs_block
@@ -82,7 +82,8 @@ class InnerCalls:
         self._source = source
         self._taken = taken
         self._can_send = can_send
-        self._judgements, self._writing_lines = _judge_calls(cell, namespace)
+        self._judgements, self._printing, self._writing_lines = _judge_calls(cell, namespace)
+        self._keep_order_of_prints(cell, namespace)
         self._lifted: list[_Lifted] = []
         self._generators = () if cell.read_flow is None else seeded_in_notebook(cell.read_flow)
 
@@ -95,8 +96,7 @@ class InnerCalls:
     @cached_property
     def _outside_lists(self) -> set[object]:
         """The positions of the calls that are arguments themselves, and not items of one."""
-        calls = [node for node in ast.walk(self._source.tree()) if isinstance(node, ast.Call)]
-        return {position_of(argument) for call in calls for argument in _direct_calls(call)}
+        return {position_of(argument) for call in _calls_in(self._source.tree()) for argument in _direct_calls(call)}
 
     def has_calls(self, line: Line) -> bool:
         """Whether a line has a call that may become a step."""
@@ -105,8 +105,6 @@ class InnerCalls:
     def lift(self, line: Line, variables: Mapping[str, Any]) -> dict[str, object]:
         """Let a line refer to the steps of its calls. Return the further variables that its code needs."""
         calls = [call for call in line.whole_arguments if call in line.local_calls and self._can_leave(call, variables)]
-        if self._source.may_be_cached:  # A reference inside a list would give the step another cache key.
-            calls = [call for call in calls if position_of(call) in self._outside_lists]
         references: dict[ast.expr, object] = {call: self._add(call, line, variables) for call in calls}
         return with_references(line, references) if references else {}
 
@@ -143,17 +141,29 @@ class InnerCalls:
             if not above:
                 return step
             if step.name in lines:
-                reason = "it may write, and a call above it may fail"
-                lines[step.name] = replace(lines[step.name], waits=(*lines[step.name].waits, reason))
+                lines[step.name] = replace(lines[step.name], waits=(*lines[step.name].waits, FOR_INNER_CALL))
             outdates = bool(step.after) and step.outdated_by_after
             return replace(step, after=(*step.after, *above), outdated_by_after=outdates)
 
         return map_steps(workflow, waiting) if writers else workflow
 
+    def _keep_order_of_prints(self, cell: Cell, namespace: Mapping[str, object]) -> None:
+        """Keep a call that prints in the notebook if a later one prints there, which happens before the run."""
+        if len(self._printing) < 2:
+            return
+        whole = [call for line in cell.lines.values() for call in line.whole_arguments if call in self._printing]
+        leaving = {position_of(part) for call in whole if self._can_leave(call, namespace) for part in _calls_in(call)}
+        last = max((_start(call) for call in self._printing if position_of(call) not in leaving), default=(0, 0))
+        for call in self._printing:
+            if _start(call) < last:
+                self._judgements.pop(position_of(call), None)
+
     def _can_leave(self, call: ast.Call, variables: Mapping[str, Any]) -> bool:
         judgement = self._judgements.get(position_of(call))
         if judgement is None:
             return False
+        if self._source.may_be_cached and position_of(call) not in self._outside_lists:
+            return False  # A reference inside a list would give the step another cache key.
         used = {name: variables[name] for name in sorted(judgement.facts.reads & variables.keys())}
         statement = Statement(0, Written(at(call, ast.Expr(call))), judgement.facts.effects)
         if not all(self._can_send(name, value) for name, value in used.items()):
@@ -184,16 +194,28 @@ class InnerCalls:
         return Ref(name)
 
 
-def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> tuple[dict[object, Judgement], set[int]]:
-    """Return the calls of the notebook's functions that may leave it, by position, and the lines that may write."""
+class _Judged(NamedTuple):
+    """What the rule of stages says of the calls inside the arguments of a cell.
+
+    Attributes:
+        leaving: The calls of the notebook's functions that may leave it, by position.
+        printing: All calls that may print.
+    """
+
+    leaving: dict[object, Judgement]
+    printing: list[ast.Call]
+    writing_lines: set[int]
+
+
+def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> _Judged:
     flow = cell.read_flow
     lines = [line for line in cell.lines.values() if line.group is not None]
     own = [call for line in lines for whole in line.whole_arguments for call in _own_calls(whole, namespace)]
     if flow is None or not own or has_own_setup(texts_of(namespace)):
-        return {}, set()
+        return _Judged({}, [], set())
     is_seeded = bool(seeded_in_notebook(flow))
     if is_seeded and any(Act.DRAWS in each.effects.acts for each in flow.steps):
-        return {}, set()  # If a call drew too, the notebook could not make up for it in its turn.
+        return _Judged({}, [], set())  # If a call drew too, the notebook could not make up for it in its turn.
     judge = Judge(namespace, is_seeded=is_seeded, is_cached=False)
     calls = sorted((call for line in lines for call in line.local_calls), key=_start, reverse=True)
     judgements: dict[ast.Call, Judgement] = {}
@@ -206,17 +228,13 @@ def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> tuple[dict[obje
             writing_lines.add(statement.node.lineno)
     # The notebook makes the other calls before the run. None may do anything that a call above it must not see.
     last = max((_start(call) for call, each in judgements.items() if _has_effects(each)), default=(0, 0))
-    # Nor may they print before such a call does.
-    inside = {position_of(part) for call in own for part in ast.walk(call) if isinstance(part, ast.Call)}
-    printing = [call for call, each in judgements.items() if Act.PRINTS in each.facts.effects.acts]
-    last_print = max((_start(call) for call in printing if position_of(call) not in inside), default=(0, 0))
-    early = [call for call in printing if _start(call) < last_print]
     leaving: dict[object, Judgement] = {
         position_of(call): judgements[call]
         for call in own
-        if call in judgements and not judgements[call].must_stay and _start(call) > last and call not in early
+        if call in judgements and not judgements[call].must_stay and _start(call) > last
     }
-    return leaving, writing_lines
+    printing = [call for call, each in judgements.items() if Act.PRINTS in each.facts.effects.acts]
+    return _Judged(leaving, printing, writing_lines)
 
 
 def _has_effects(judgement: Judgement) -> bool:
@@ -237,6 +255,10 @@ def _own_calls(call: ast.Call, namespace: Mapping[str, object]) -> Iterator[ast.
         yield call
         for argument in _direct_calls(call):
             yield from _own_calls(argument, namespace)
+
+
+def _calls_in(node: ast.AST) -> list[ast.Call]:
+    return [part for part in ast.walk(node) if isinstance(part, ast.Call)]
 
 
 def _direct_calls(call: ast.Call) -> list[ast.Call]:

@@ -20,6 +20,8 @@ LEFT_OUT = "<left out>"
 """The fallback of a stage with `on_error("skip")`. A gap in the list of results would move the later ones."""
 FOR_FILE = "may write a file"
 """Ends the reason of a wait for the writer of a file."""
+FOR_INNER_CALL = "it may write, and a call above it may fail"
+"""The reason of a wait for a call inside an argument."""
 PROBABLY_BRIEF = "none of its calls is known to be slow"
 """A reason for a whole loop that its box leaves out. If the loop proves slow, the cell says so."""
 _STAGE_IN_MESSAGE = re.compile(r"(?<=step )'(each [^']+)'")
@@ -133,6 +135,11 @@ class CellLines(msgspec.Struct, frozen=True, omit_defaults=True):
         """See `CellLine.is_temporary`."""
         found = self.of(step)
         return found is not None and found.is_temporary
+
+    def is_inner_call(self, step: str) -> bool:
+        """Whether a step is a call inside an argument of its line."""
+        found = self.of(step)
+        return found is not None and found.is_stage and not found.below
 
     def code_of(self, step: str) -> str:
         """Return the code of the stage of a step, or of a stage itself. Empty for other steps."""

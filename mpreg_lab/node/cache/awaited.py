@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from mpreg_lab.workflow.cell_lines import FOR_FILE, CellLines
+from mpreg_lab.workflow.cell_lines import FOR_FILE, FOR_INNER_CALL, CellLines
 from mpreg_lab.workflow.record import StepStatus, StepTable
 from mpreg_lab.workflow.scheduling.rows import Rows
 from mpreg_lab.workflow.steps.names import line_of
@@ -33,7 +33,7 @@ class AwaitedRuns:
     def before(self, key: int) -> LastRun:
         """Return the latest run among the steps in the `after` of a step, if they outdate it."""
         line = None if self._cell is None else self._cell.lines.get(self._table.names[key])
-        reasons = () if line is None else line.waits
+        reasons = () if line is None else [each for each in line.waits if each != FOR_INNER_CALL]
         return self._before(key, for_files=bool(reasons) and all(each.endswith(FOR_FILE) for each in reasons))
 
     def _before(self, key: int, *, for_files: bool) -> LastRun:
@@ -43,6 +43,8 @@ class AwaitedRuns:
 
     def _of(self, key: int, only_looks_up: bool, for_files: bool) -> LastRun:
         table, name = self._table, self._table.names[key]
+        if self._cell is not None and self._cell.is_inner_call(name):  # It runs each time, but changes nothing.
+            return LastRun()
         if self._cell is not None and self._cell.is_part(name):  # It stands for those that it waits for.
             if (key, for_files) not in self._of_gates:
                 self._of_gates[key, for_files] = self._before(key, for_files=for_files)

@@ -2,6 +2,7 @@
 
 import os
 import random
+from pathlib import Path
 
 import pytest
 
@@ -182,3 +183,33 @@ def test_a_call_inside_a_list_keeps_the_cache_key_of_its_line(notebook, monkeypa
 
     statuses = {name: step.status for name, step in notebook.user_ns["run"].record.steps.items()}
     assert statuses == {"fit(3)": "done", "result": "cached"}
+
+
+def test_they_do_not_outdate_a_line_that_waits_for_another_one_too(notebook):
+    define(notebook, "def log(text):\n    with open('log.txt', 'a') as file: file.write(text)")
+    cell = "result = both(fit(1), fit(2))\nsaved = save('new')\nlogged = log('x') | after(saved)"
+
+    execute(notebook, cell, "--cache")
+    execute(notebook, cell, "--cache")
+
+    assert needs_of(notebook)["logged"] == {"fit(1)", "fit(2)", "saved"}
+    assert Path("log.txt").read_text() == "x"
+
+
+@pytest.mark.parametrize(
+    ("cell", "flags"),
+    [
+        ("a = both(loud(1), loud(2))\nb = fit([loud(3)])", "--cache"),
+        ("a = both(loud(1), loud(2) + 0)", ""),
+        ("a = both(loud(1), both(loud(2), listed(3)))", ""),
+        ("a = both(loud(1), loud(2))\nb = fit(listed(3))", ""),
+    ],
+)
+def test_they_stay_above_a_call_that_prints_in_the_notebook(notebook, cell, flags):
+    define(notebook, "def loud(n):\n    print('call', n)\n    return n")
+    define(notebook, "def listed(n):\n    print('call', n)\n    return list(set('abc'))")
+
+    said = execute(notebook, cell, flags)
+
+    numbers = [line[5:] for line in said.splitlines() if line.startswith("call ")]
+    assert numbers == [each for each in cell if each in "123"]
