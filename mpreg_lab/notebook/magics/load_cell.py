@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, redirect_stdout
 from io import StringIO
 from itertools import chain
@@ -24,6 +24,7 @@ from . import load_data
 from .load_data import (
     MAGIC,
     Each,
+    Values,
     arguments_with,
     in_time,
     read_each,
@@ -108,7 +109,12 @@ class LoadCell(NamedTuple):
         plan = load_plan(callers, rates, seconds, warm_up, timeout, limits_in(expect or ()), requests)
         notebook = self.notebook
         options = WorkflowOptions(notebook, name, cluster=cluster, no_assign=True, keep="returned")
-        target, work = self._work(options, each or (), plan)
+        given = {option.variable: values_of(option, notebook.names, self.text) for option in each or ()}
+        try:
+            target, work = self._work(options, given, plan)
+        except NotationError:
+            self._say_choices(given)
+            raise
 
         def show(test: LoadTest) -> Callable[[LoadResult], object]:
             display = None if notebook.silent or notebook.plain or plain else LoadDisplay(test)
@@ -123,18 +129,22 @@ class LoadCell(NamedTuple):
 
             return keep
 
-        run_test(prepare(target, work, (), None, plan, _script(target, faults or ()), name), show)
+        test = prepare(target, work, (), None, plan, _script(target, faults or ()), name)
+        try:
+            run_test(test, show)
+        finally:
+            if not test.has_succeeded:
+                self._say_choices(given)
 
     def _work(
-        self, options: WorkflowOptions, each: Sequence[Each], plan: LoadPlan
+        self, options: WorkflowOptions, given: Mapping[str, Values], plan: LoadPlan
     ) -> tuple[AnyCluster, list[Workflow] | Varied]:
         """Return the cluster, and the workflows that the requests take in turn."""
         from mpreg_lab.load.requests import Place, Varied
 
-        names, values = self.notebook.names, {}
-        for option in each:
-            values[option.variable], left_out = values_of(option, names, self.text)
-            self._say(left_out)
+        names, values = self.notebook.names, {variable: each.items for variable, each in given.items()}
+        for each in given.values():
+            self._say(each.left_out)
         variables = side_by_side(values) if values else iter([{}])
         with _restoring(names, values):
             names.update(next(variables))
@@ -154,6 +164,11 @@ class LoadCell(NamedTuple):
                 names.update(each_set)
                 workflows.append(self._build(options)[1].workflow)
             return cluster, workflows
+
+    def _say_choices(self, given: Mapping[str, Values]) -> None:
+        """Say what tables have given, since that is guessed from the code, and a wrong guess fails each request."""
+        for each in given.values():
+            self._say(each.choice)
 
     def _say(self, text: str) -> None:
         if text:

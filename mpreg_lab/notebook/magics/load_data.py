@@ -10,7 +10,7 @@ import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
 from contextlib import suppress
 from itertools import islice
-from types import FunctionType
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
@@ -24,6 +24,7 @@ from mpreg_lab.values.comparing.object_parts import is_table
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
+from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.containers import find
 
 MAGIC = "%%mpreg_load"
@@ -90,22 +91,47 @@ def _end_of_code(line: str, position: int) -> int | None:
     return position
 
 
-def values_of(each: Each, names: dict[str, Any], cell: str) -> tuple[list[object], str]:
-    """Return the values of an option for the text of a cell, and a message if some are left out."""
+class Values(NamedTuple):
+    """The values of an option.
+
+    Attributes:
+        left_out: A message, if there are more.
+        choice: For a table of pandas, a message that says whether it has given rows or columns.
+    """
+
+    items: list[object]
+    left_out: str
+    choice: str
+
+
+def values_of(each: Each, names: dict[str, Any], cell: str) -> Values:
+    """Return the values of an option for the text of a cell."""
     try:
         given = _evaluated(each.code, names)
-        values = _listed(given, selects_columns=_selects_columns(each.variable, cell, names))
+        selects_columns = _selects_columns(each.variable, cell, names)
+        values = _listed(given, selects_columns=selects_columns)
     except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
         raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
     if not values:
         raise MagicError(f"{MAGIC}: --each needs at least one value, but {each.code} has none")
+    choice = _choice(each, selects_columns=selects_columns) if _kind_of_table(given)[0] == "pandas" else ""
     if values[-1] is not _MORE:
-        return values, ""
-    return values[:-1], f"The requests take the first {len(values) - 1:,} values of {each.code} in turn."
+        return Values(values, "", choice)
+    return Values(
+        values[:-1], f"The requests take the first {len(values) - 1:,} values of {each.code} in turn.", choice
+    )
+
+
+def _choice(each: Each, *, selects_columns: bool) -> str:
+    start = f"--each has given {each.variable!r}"
+    if selects_columns:
+        return f"{start} the names of the columns. For the rows, write {each.code}.to_dict('records')"
+    return f"{start} the rows, as dicts. For the names of the columns, write {each.code}.columns"
 
 
 _MORE = object()
 _BY_COLUMNS = frozenset(("groupby", "sort_values", "set_index", "value_counts", "drop", "dropna", "col"))
+_ONLY_OF_TEXTS = frozenset(dir(str)) - frozenset(dir(dict))
 
 
 def _evaluated(code: str, names: dict[str, Any]) -> object:
@@ -136,13 +162,15 @@ def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen
             return True
         if not isinstance(node, ast.Call):
             continue
+        if _needs_text(node, variable):
+            return True
         arguments = [*enumerate(node.args), *((keyword.arg, keyword.value) for keyword in node.keywords)]
         if _takes_columns(node.func, names) and any(_lists(each, variable) for _, each in arguments):
             return True
-        function = names.get(getattr(node.func, "id", ""))
+        function, bound = _function_of(node.func, names)
         if type(function) is not FunctionType or is_library(function.__module__):
             continue
-        parameters = dict(enumerate(function.__code__.co_varnames[: function.__code__.co_argcount]))
+        parameters = dict(enumerate(function.__code__.co_varnames[bound : function.__code__.co_argcount]))
         for slot in [slot for slot, each in arguments if getattr(each, "id", "") == variable]:
             parameter = parameters.get(slot) if isinstance(slot, int) else slot
             if parameter is None or (function, parameter) in seen:
@@ -154,6 +182,28 @@ def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen
     return False
 
 
+def _needs_text(call: ast.Call, variable: str) -> bool:
+    """Whether a call is such as `name.upper()` or `table.get(name)`, for which a dict would not do."""
+    match call:
+        case ast.Call(ast.Attribute(ast.Name(owner), method)) if owner == variable:
+            return method in _ONLY_OF_TEXTS
+        case ast.Call(ast.Attribute(attr="get"), [ast.Name(key), *_]):
+            return key == variable
+    return False
+
+
+def _function_of(called: ast.expr, names: Mapping[str, Any]) -> tuple[object, int]:
+    """Return the function below the decorator of `f` or `owner.f`, and how many of its parameters are bound."""
+    if isinstance(called, ast.Attribute):
+        function = attribute_of(names.get(getattr(called.value, "id", "")), called.attr)
+    else:
+        function = names.get(getattr(called, "id", ""))
+    bound = 0
+    if isinstance(function, MethodType):
+        function, bound = function.__func__, 1
+    return attribute_of(function, "__wrapped__", function), bound
+
+
 def _takes_columns(function: ast.expr, names: Mapping[str, Any]) -> bool:
     """Whether a function is `getattr`, or seems to be a method of a table."""
     if not isinstance(function, ast.Attribute):
@@ -162,7 +212,9 @@ def _takes_columns(function: ast.expr, names: Mapping[str, Any]) -> bool:
 
 
 def _lists(node: ast.expr, variable: str) -> bool:
-    """Whether an expression is a variable, or a list or a tuple with it."""
+    """Whether an expression is a variable, or a list, a tuple or an f-string with it."""
+    if isinstance(node, ast.JoinedStr):
+        return any(_lists(each.value, variable) for each in node.values if isinstance(each, ast.FormattedValue))
     if isinstance(node, ast.Tuple | ast.List):
         return any(_lists(each, variable) for each in node.elts)
     return isinstance(node, ast.Name) and node.id == variable
@@ -170,14 +222,7 @@ def _lists(node: ast.expr, variable: str) -> bool:
 
 def _listed(given: Any, *, selects_columns: bool) -> list[object]:
     """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
-    library, kind = next(
-        (
-            (each.__module__.partition(".")[0], each.__name__)
-            for each in type(given).__mro__
-            if each.__name__ in _TABLES
-        ),
-        ("", ""),
-    )
+    library, kind = _kind_of_table(given)
     if library == "pandas" and not selects_columns:
         given = given.head(MOST_VALUES + 1).to_dict("records")
     elif library == "polars":
@@ -197,6 +242,12 @@ def _listed(given: Any, *, selects_columns: bool) -> list[object]:
 
 
 _TABLES = ("DataFrame", "LazyFrame", "Table", "RecordBatch")
+
+
+def _kind_of_table(given: object) -> tuple[str, str]:
+    """Return the library and the class of a table. Both are empty for other values."""
+    kinds = (each for each in type(given).__mro__ if each.__name__ in _TABLES)
+    return next(((each.__module__.partition(".")[0], each.__name__) for each in kinds), ("", ""))
 
 
 def side_by_side(values: Mapping[str, Sequence[object]]) -> Iterator[dict[str, object]]:

@@ -1,5 +1,6 @@
 """`%%mpreg_load` in an IPython shell, and under nbval."""
 
+import re
 import subprocess
 import sys
 
@@ -106,6 +107,9 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         "def last(data, column): return int(data[column].iloc[-1])\ndef via(name): return last(table, column=name)",
     )
     run(shell, "def total(row): return row['x'] + row['y']")
+    run(shell, "import functools\n@functools.cache\ndef first(name): return int(table[name][0])")
+    run(shell, "class Profile:\n    def top(self, name): return int(table[name].max())\nprofile = Profile()")
+    run(shell, "def got(data, name): return int(data.get(name).sum())")
     for argument, expected in [
         ("table[each][1]", [2, 4]),
         ("last(table, each)", [2, 4]),
@@ -113,6 +117,13 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         ("int(table.sort_values(each).x.iloc[0])", [1, 1]),
         ("int(table.nlargest(1, each).y.iloc[0])", [4, 4]),
         ("int(getattr(table, each).sum())", [3, 7]),
+        ("first(each)", [1, 3]),
+        ("profile.top(each)", [2, 4]),
+        ("got(table, each)", [3, 7]),
+        ("len(table.query(f'{each} > 1'))", [1, 2]),
+        ("each.upper()", ["X", "Y"]),
+        ("each.get('x')", [1, 2]),
+        ("{}.get('absent', each)['x']", [1, 2]),
         ("total(each)", [4, 6]),
         ("table.loc[1, each]", [2, 4]),
         ("table['y'][each['x'] - 1]", [3, 4]),
@@ -122,6 +133,25 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         error, _ = attempt(shell, f"{COUNTED} 2 --each each=table\npredict({argument})")
 
         assert (error, names["seen"]) == (None, expected), argument
+
+
+@pytest.mark.parametrize(
+    ("given", "call", "advice"),
+    [
+        ("table", "predict(each + '_mean')", "write table.columns"),
+        ("table", "renamed(each)", "write table.columns"),
+        ("table", "centred(each)", "write table.to_dict('records')"),
+        ("rows", "renamed(each)", None),
+        ("table", "extract(each)", None),
+    ],
+)
+def test_a_failure_says_whether_a_table_has_given_rows_or_columns(shell, names, given, call, advice):
+    run(shell, "import pandas\ntable = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})")
+    run(shell, "def renamed(name): return name + '_mean'\ndef centred(row): return table.sub(row)")
+
+    _, said = attempt(shell, f"{COUNTED} 2 --each each={given}\n{call}")
+
+    assert re.findall(r"--each has given 'each' .*, (write .*)", said) == ([advice] if advice else [])
 
 
 def test_calls_in_arguments_run_for_each_value_and_see_it(shell, names):
