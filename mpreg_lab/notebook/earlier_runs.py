@@ -33,25 +33,29 @@ class Mentioned(NamedTuple):
     Attributes:
         read: Those that it may read before it assigns them.
         further_down: Those that it reads before it assigns them too, but that mean its own steps: see `own_steps`.
+        uncertain: Those of `read` that a loop or a branch may have assigned before it reads them.
     """
 
     read: set[str]
     assigned: set[str]
     called: set[str]
     further_down: set[str]
+    uncertain: set[str]
 
 
 def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
     """Return the names in the text of a cell. There are none if it is invalid, which its parser reports."""
-    found = Mentioned(set(), set(), set(), set())
+    found = Mentioned(set(), set(), set(), set(), set())
     with suppress(SyntaxError, NotationError, RecursionError, MemoryError):
         reader = Reader(Existing({}), (), ())
         certain: set[str] = set()
         in_functions: set[str] = set()
+        unassigned: set[str] = set()
         for statement in statements_of(Source(text, variables), variables):
             effects = reader.read(statement.node, is_shown=False)
             in_options = {name.id for _, option in statement.options for name in free_names(option)}
             found.read.update((effects.reads.keys() | in_options) - certain)
+            unassigned.update((effects.reads.keys() | in_options) - found.assigned)
             found.assigned.update(effects.assigns)
             certain |= effects.certain
             in_functions.update(name for each in effects.defined if each.code for name in each.code.names)
@@ -61,6 +65,7 @@ def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
         if early := (found.read & found.assigned) - found.called:
             found.further_down.update(early & own_steps(Source(text, variables), variables))
             found.read.difference_update(found.further_down)
+        found.uncertain.update((found.read & found.assigned) - unassigned)
     return found
 
 

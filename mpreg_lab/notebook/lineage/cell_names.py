@@ -56,6 +56,7 @@ class BuiltCell:
         execution: What the other cells know of its first run.
         doubts: The warnings that were shown while its magic ran. They become notices of its runs.
         outdated: The warnings about its outdated inputs, which become notices too.
+        uncertain: What it reads after a loop or a branch has assigned it. Its next version needs no value either.
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumption: What its first run leaves to its magic. None: that is not waiting.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
@@ -69,6 +70,7 @@ class BuiltCell:
     execution: Execution
     doubts: list[str]
     outdated: list[str]
+    uncertain: Collection[str] = ()
     withheld: set[str] = field(default_factory=set)
     resumption: Resumption | None = None
     own_variables: dict[str, Any] | None = None
@@ -376,6 +378,8 @@ class CellNames:
         for name in sorted(mentioned.read):
             source = self._source_of(name)
             if source is None or (name in assigned and name in source.cell.out_of_order):
+                continue
+            if name in mentioned.uncertain and name in source.cell.uncertain:
                 continue
             if name in mentioned.called and source.is_named_like_function(name):
                 continue

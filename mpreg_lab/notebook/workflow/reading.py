@@ -181,7 +181,7 @@ def say_doubts(read: ReadCell) -> None:
     for name in cell_names(read.cell.variables).hidden_results(read.mentioned):
         terminal.warn(
             f"{name!r} is the step further down, and not the result of an earlier cell. To use that result, give the "
-            "step another name"
+            "step another name. Otherwise, move the step above the lines that use it"
         )
     for doubt in read.splitter.doubts:
         if isinstance(doubt, SharedTable) and read.cell.options.jobs == 1:

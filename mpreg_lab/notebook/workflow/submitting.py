@@ -162,8 +162,12 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     execution = _begin_execution(built) if cell.continues is None else cell.continues.execution
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     mentioned = read.mentioned
-    out_of_order = ((mentioned.assigned & mentioned.read) - read.earlier.keys()) | mentioned.further_down
+    early = (mentioned.assigned & mentioned.read) - read.earlier.keys()
+    # If an earlier cell has such a name, Python can run the cell too, and later cells continue from it.
+    own_steps = mentioned.further_down.difference(cell_names(cell.variables).hidden_results(mentioned))
+    out_of_order = (early - mentioned.uncertain) | own_steps
     noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+    noted.uncertain = early & mentioned.uncertain
     noted.own_variables = cell.variables if cell.has_own_variables else None
     return noted
 

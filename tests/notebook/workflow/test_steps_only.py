@@ -170,9 +170,37 @@ def test_a_step_further_down_hides_the_result_of_an_earlier_cell_only_with_a_mes
 
     execute(notebook, "ranked = sorted(prices)")
     assert "'ranked' is the step further down" in execute(notebook, replacing)
-    assert "further down" not in execute(notebook, replacing)
+    assert "'ranked' is the step further down" in execute(notebook, replacing)
+    execute(notebook, "before = len(ranked)\nranked = list('abcd')\nif before:\n    pass")
+    assert notebook.user_ns["run"]["before"] == 2
+
+
+def test_a_cell_that_python_could_not_run_means_its_own_steps_again(notebook):
+    for text in ("ab", "abc"):
+        assert "further down" not in execute(notebook, f"before = len(ranked)\nranked = list({text!r})")
+        assert notebook.user_ns["run"]["before"] == len(text)
     execute(notebook, "before = len(ranked)\nranked = list('abcd')\nif before:\n    pass")
     assert notebook.user_ns["run"]["before"] == 4
+
+
+def test_a_name_that_a_loop_has_assigned_is_used_above_the_line_that_replaces_it(notebook):
+    searching = "for text in ('a', 'abc'):\n    best = len(text)\nprint(best)"
+    execute(notebook, searching)
+    execute(notebook, "previous = best\nbest = len('ab')")
+    assert notebook.user_ns["run"]["previous"] == 3
+
+    execute(notebook, searching)
+    assert "'best' is the step further down" in execute(notebook, "previous = abs(best)\nbest = len('ab')")
+
+
+def test_a_loop_that_has_failed_does_not_keep_its_next_version_from_running(notebook):
+    searching = "for text in ('1', {!r}):\n    best = int(text)\nprint(best)"
+    with pytest.raises(ValueError, match="invalid literal"):
+        execute(notebook, searching.format("x"))
+
+    execute(notebook, searching.format("2"))
+
+    assert notebook.user_ns["run"]["best"] == 2
 
 
 @pytest.mark.parametrize("later", ["table.head(1)", "pd.DataFrame({'y': [0]})"])
