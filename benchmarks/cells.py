@@ -27,7 +27,6 @@ from benchmarks.cell_tables import (
     WORKFLOW,
     Length,
     Row,
-    first_gain,
     line_of,
     table_of,
     table_of_lengths,
@@ -677,7 +676,7 @@ def main() -> None:
         return
     after_load = directly_after_load(options.rounds)
     lengths = [length_for(items, options.rounds) for items in LENGTHS]
-    print(after_load, table_of_lengths(lengths), first_gain(lengths), sep="\n\n")
+    print(after_load, table_of_lengths(lengths), sep="\n\n")
     write(rows, lengths, after_load, footer, ROOT)
 
 
