@@ -9,6 +9,7 @@ def mean_latency_s(load):
     return load.requests()["latency_s"].mean()
 
 
+@pytest.mark.timeout(1200)  # It takes two minutes on an idle machine.
 @pytest.mark.parametrize(
     ("count", "relieves"),
     [pytest.param(200, 24, marks=pytest.mark.slow), pytest.param(200, 200, marks=pytest.mark.weekly)],

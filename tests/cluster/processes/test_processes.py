@@ -70,7 +70,8 @@ def shared_sizes(*_: object) -> list[int]:
 
 
 def count_rows(*_: object) -> int:
-    return sum(type(found).__name__ == "Row" for found in gc.get_objects())
+    kinds = map(type, gc.get_objects())  # The package has other classes of this name.
+    return sum(kind.__name__ == "Row" and issubclass(kind, list) for kind in kinds)
 
 
 GONE_S = 30.0  # The longest time that a test waits. Usually it takes milliseconds.
