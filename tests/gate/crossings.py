@@ -51,6 +51,9 @@ if not Path("weight.txt").exists():
     Path("weight.txt").write_text("10")
     connection.executescript("create table sizes (k); insert into sizes values (1), (2), (3)")
 """
+_EXPORT = """%mpreg export job.py
+compile(Path('job.py').read_text(), 'job.py', 'exec')
+assert 'result' in Path('job.py').read_text().replace('.results', '')"""
 
 FORMS = {
     "line": "result = score(2)",
@@ -160,7 +163,7 @@ def _cells(form: str, above: str, flag: str, then: str) -> tuple[Cell, ...]:
         case "restart":
             cells += [again, Cell(RESTART, RESTART), Cell(_START, None), again]
         case "export":
-            cells.append(Cell("%mpreg export job.py\ncompile(Path('job.py').read_text(), 'job.py', 'exec');", None))
+            cells.append(Cell(_EXPORT, None))
         case "job":
             cells += [Cell(_JOB.format(code=code, module=module), None), again]
         case "save":
