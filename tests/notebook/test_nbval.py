@@ -103,7 +103,7 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
 
     for new in ("figures are missing here", "move its import", "had no effect", "mpreg-added"):
         assert new in text
-    assert "52 passed" in ran.stdout, ran.stdout
+    assert "60 passed" in ran.stdout, ran.stdout
 
 
 REAL_DIFFERENCES = {
@@ -141,7 +141,7 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     failed = re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE)
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
-    assert f"{6 * len(edited.cells) - len(expected)} passed" in ran.stdout
+    assert f"{7 * len(edited.cells) - len(expected)} passed" in ran.stdout
 
 
 @pytest.mark.parametrize(
