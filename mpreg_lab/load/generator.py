@@ -113,11 +113,6 @@ class LoadTest:
         self._slowest: Example | None = None
         self._failures: dict[str, Example] = {}
 
-    @property
-    def has_succeeded(self) -> bool:
-        """Whether any request has succeeded."""
-        return self._fastest_s < math.inf
-
     def start(self) -> None:
         """Send the first request. The load waits for `proceed`, so that opening a view does not disturb it."""
         self._marks.follow(self._cluster, self._cleanup)

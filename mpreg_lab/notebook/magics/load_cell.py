@@ -110,11 +110,7 @@ class LoadCell(NamedTuple):
         notebook = self.notebook
         options = WorkflowOptions(notebook, name, cluster=cluster, no_assign=True, keep="returned")
         given = {option.variable: values_of(option, notebook.names, self.text) for option in each or ()}
-        try:
-            target, work = self._work(options, given, plan)
-        except NotationError:
-            self._say_choices(given)
-            raise
+        target, work = self._work(options, given, plan)
 
         def show(test: LoadTest) -> Callable[[LoadResult], object]:
             display = None if notebook.silent or notebook.plain or plain else LoadDisplay(test)
@@ -130,11 +126,7 @@ class LoadCell(NamedTuple):
             return keep
 
         test = prepare(target, work, (), None, plan, _script(target, faults or ()), name)
-        try:
-            run_test(test, show)
-        finally:
-            if not test.has_succeeded:
-                self._say_choices(given)
+        run_test(test, show)
 
     def _work(
         self, options: WorkflowOptions, given: Mapping[str, Values], plan: LoadPlan
@@ -144,6 +136,7 @@ class LoadCell(NamedTuple):
 
         names, values = self.notebook.names, {variable: each.items for variable, each in given.items()}
         for each in given.values():
+            self._say(each.of_columns)
             self._say(each.left_out)
         variables = side_by_side(values) if values else iter([{}])
         with _restoring(names, values):
@@ -164,11 +157,6 @@ class LoadCell(NamedTuple):
                 names.update(each_set)
                 workflows.append(self._build(options)[1].workflow)
             return cluster, workflows
-
-    def _say_choices(self, given: Mapping[str, Values]) -> None:
-        """Say what tables have given, since that is guessed from the code, and a wrong guess fails each request."""
-        for each in given.values():
-            self._say(each.choice)
 
     def _say(self, text: str) -> None:
         if text:

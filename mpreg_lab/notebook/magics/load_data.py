@@ -20,7 +20,6 @@ from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
-from mpreg_lab.values.comparing.object_parts import is_table
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
@@ -96,45 +95,40 @@ class Values(NamedTuple):
 
     Attributes:
         left_out: A message, if there are more.
-        choice: For a table of pandas, a message that says whether it has given rows or columns.
+        of_columns: A message, if they are the names of a table's columns.
     """
 
     items: list[object]
     left_out: str
-    choice: str
+    of_columns: str
 
 
 def values_of(each: Each, names: dict[str, Any], cell: str) -> Values:
     """Return the values of an option for the text of a cell."""
     try:
         given = _evaluated(each.code, names)
-        selects_columns = _selects_columns(each.variable, cell, names)
-        values = _listed(given, selects_columns=selects_columns)
+        # Python iterates over the columns of a pandas table, and programs for 1.4.0 rely on that.
+        gives_columns = _kind_of_table(given)[0] == "pandas" and not _asks_for_rows(each.variable, cell, names)
+        values = _listed(given.columns if gives_columns else given)
     except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
         raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
     if not values:
         raise MagicError(f"{MAGIC}: --each needs at least one value, but {each.code} has none")
-    choice = _choice(each, selects_columns=selects_columns) if _kind_of_table(given)[0] == "pandas" else ""
-    if values[-1] is not _MORE:
-        return Values(values, "", choice)
-    return Values(
-        values[:-1], f"The requests take the first {len(values) - 1:,} values of {each.code} in turn.", choice
-    )
-
-
-def _choice(each: Each, *, selects_columns: bool) -> str:
-    start = f"--each has given {each.variable!r}"
-    if selects_columns:
-        return f"{start} the names of the columns. For the rows, write {each.code}.to_dict('records')"
-    return f"{start} the rows, as dicts. For the names of the columns, write {each.code}.columns"
+    left_out = of_columns = ""
+    if values[-1] is _MORE:
+        values.pop()
+        left_out = f"The requests take the first {len(values):,} values of {each.code} in turn."
+    if gives_columns:
+        advice = f"For the rows, write {each.code}.to_dict('records')"
+        of_columns = f"--each gives {each.variable!r} the names of the columns. {advice}"
+    return Values(values, left_out, of_columns)
 
 
 _MORE = object()
-_BY_COLUMNS = frozenset(("groupby", "sort_values", "set_index", "value_counts", "drop", "dropna", "col"))
-_ONLY_OF_TEXTS = frozenset(dir(str)) - frozenset(dir(dict))
+_ONLY_OF_ROWS = frozenset(dir(dict)) - frozenset(dir(str))
 
 
-def _evaluated(code: str, names: dict[str, Any]) -> object:
+def _evaluated(code: str, names: dict[str, Any]) -> Any:
     # This evaluates the user's own expression in their own notebook.
     try:
         return eval(code, names)  # noqa: S307
@@ -147,26 +141,24 @@ def _evaluated(code: str, names: dict[str, Any]) -> object:
         raise
 
 
-def _selects_columns(variable: str, cell: str, names: Mapping[str, Any]) -> bool:
-    """Whether a cell or its functions use the variable as the name of a column. A row cannot be one."""
+def _asks_for_rows(variable: str, cell: str, names: Mapping[str, Any]) -> bool:
+    """Whether the variable is named as a row, or a cell or its functions use it as one."""
+    if variable.rpartition("_")[2] in ("row", "record"):
+        return True
     try:
-        return _is_column_name(variable, parsing.parse_module(cell), names, set())
+        return _is_row(variable, parsing.parse_module(cell), names, set())
     except SyntaxError:
         return False
 
 
-def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tuple[object, str]]) -> bool:
-    """Whether some code has `table[name]`, `table.loc[:, name]` or `table.groupby(name)`, or passes it to such code."""
+def _is_row(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tuple[object, str]]) -> bool:
+    """Whether some code needs the variable to be a row, or passes it to such code."""
     for node in ast.walk(code):
-        if isinstance(node, ast.Subscript) and _lists(node.slice, variable):
+        if _used_as_row(node) == variable:
             return True
         if not isinstance(node, ast.Call):
             continue
-        if _needs_text(node, variable):
-            return True
         arguments = [*enumerate(node.args), *((keyword.arg, keyword.value) for keyword in node.keywords)]
-        if _takes_columns(node.func, names) and any(_lists(each, variable) for _, each in arguments):
-            return True
         function, bound = _function_of(node.func, names)
         if type(function) is not FunctionType or is_library(function.__module__):
             continue
@@ -177,19 +169,25 @@ def _is_column_name(variable: str, code: ast.AST, names: Mapping[str, Any], seen
                 continue
             seen.add((function, parameter))
             definition = definition_of(function.__code__, function.__code__.co_filename)
-            if definition is not None and _is_column_name(parameter, definition, function.__globals__, seen):
+            if definition is not None and _is_row(parameter, definition, function.__globals__, seen):
                 return True
     return False
 
 
-def _needs_text(call: ast.Call, variable: str) -> bool:
-    """Whether a call is such as `name.upper()` or `table.get(name)`, for which a dict would not do."""
-    match call:
-        case ast.Call(ast.Attribute(ast.Name(owner), method)) if owner == variable:
-            return method in _ONLY_OF_TEXTS
-        case ast.Call(ast.Attribute(attr="get"), [ast.Name(key), *_]):
-            return key == variable
-    return False
+def _used_as_row(node: ast.AST) -> str | None:
+    """Return the variable in `row["x"]`, `row.items()`, `f(**row)`, `DataFrame([row])` or `Series(row)`."""
+    match node:
+        case ast.Subscript(slice=ast.Slice() | ast.UnaryOp() | ast.Constant(int())):
+            return None  # The name of a column has such parts too.
+        case ast.Subscript(ast.Name(variable)) | ast.keyword(None, ast.Name(variable)):
+            return variable
+        case ast.Attribute(ast.Name(variable), method) if method in _ONLY_OF_ROWS:
+            return variable
+        case ast.Call(
+            ast.Name(kind) | ast.Attribute(attr=kind), [ast.Name(variable) | ast.List([ast.Name(variable)]), *_]
+        ):
+            return variable if kind in ("DataFrame", "Series") else None
+    return None
 
 
 def _function_of(called: ast.expr, names: Mapping[str, Any]) -> tuple[object, int]:
@@ -204,26 +202,10 @@ def _function_of(called: ast.expr, names: Mapping[str, Any]) -> tuple[object, in
     return attribute_of(function, "__wrapped__", function), bound
 
 
-def _takes_columns(function: ast.expr, names: Mapping[str, Any]) -> bool:
-    """Whether a function is `getattr`, or seems to be a method of a table."""
-    if not isinstance(function, ast.Attribute):
-        return getattr(function, "id", "") == "getattr"
-    return function.attr in _BY_COLUMNS or is_table(names.get(getattr(function.value, "id", "")))
-
-
-def _lists(node: ast.expr, variable: str) -> bool:
-    """Whether an expression is a variable, or a list, a tuple or an f-string with it."""
-    if isinstance(node, ast.JoinedStr):
-        return any(_lists(each.value, variable) for each in node.values if isinstance(each, ast.FormattedValue))
-    if isinstance(node, ast.Tuple | ast.List):
-        return any(_lists(each, variable) for each in node.elts)
-    return isinstance(node, ast.Name) and node.id == variable
-
-
-def _listed(given: Any, *, selects_columns: bool) -> list[object]:
+def _listed(given: Any) -> list[object]:
     """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
     library, kind = _kind_of_table(given)
-    if library == "pandas" and not selects_columns:
+    if library == "pandas":
         given = given.head(MOST_VALUES + 1).to_dict("records")
     elif library == "polars":
         rows = given.head(MOST_VALUES + 1)

@@ -1,6 +1,5 @@
 """`%%mpreg_load` in an IPython shell, and under nbval."""
 
-import re
 import subprocess
 import sys
 
@@ -123,7 +122,6 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         ("len(table.query(f'{each} > 1'))", [1, 2]),
         ("each.upper()", ["X", "Y"]),
         ("each.get('x')", [1, 2]),
-        ("{}.get('absent', each)['x']", [1, 2]),
         ("total(each)", [4, 6]),
         ("table.loc[1, each]", [2, 4]),
         ("table['y'][each['x'] - 1]", [3, 4]),
@@ -135,23 +133,71 @@ def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
         assert (error, names["seen"]) == (None, expected), argument
 
 
+TABLE = """
+import pandas
+table = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})
+def renamed(name): return name + '_mean'
+def dummies(name): return list(pandas.get_dummies(table, columns=[name]))[0]
+def like(frame, name): return int(frame.filter(like=name).sum().sum())
+def total(x, y): return x + y
+def scored(item): return {f"score of {item}": item['x'] + item['y']}.popitem()[1]
+class Model:
+    def score(self, item): return int(pandas.DataFrame([item]).sum().sum())
+model = Model()
+"""
+COLUMNS = "--each gives '{}' the names of the columns. For the rows, write table.to_dict('records')"
+
+
 @pytest.mark.parametrize(
-    ("given", "call", "advice"),
+    ("variable", "argument", "expected"),
     [
-        ("table", "predict(each + '_mean')", "write table.columns"),
-        ("table", "renamed(each)", "write table.columns"),
-        ("table", "centred(each)", "write table.to_dict('records')"),
-        ("rows", "renamed(each)", None),
-        ("table", "extract(each)", None),
+        ("each", "each", ["x", "y"]),
+        ("each", "each + '_mean'", ["x_mean", "y_mean"]),
+        ("each", "renamed(each)", ["x_mean", "y_mean"]),
+        ("each", "dummies(each)", ["y", "x"]),
+        ("each", "like(table, each)", [3, 7]),
+        ("each", "each[0] + each[-1] + each[:3]", ["xxx", "yyy"]),
+        ("growth", "growth", ["x", "y"]),
     ],
 )
-def test_a_failure_says_whether_a_table_has_given_rows_or_columns(shell, names, given, call, advice):
-    run(shell, "import pandas\ntable = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})")
-    run(shell, "def renamed(name): return name + '_mean'\ndef centred(row): return table.sub(row)")
+def test_a_table_says_that_it_gives_its_columns_if_nothing_asks_for_rows(shell, names, variable, argument, expected):
+    run(shell, TABLE)
 
-    _, said = attempt(shell, f"{COUNTED} 2 --each each={given}\n{call}")
+    error, said = attempt(shell, f"{COUNTED} 2 --each {variable}=table\npredict({argument})")
 
-    assert re.findall(r"--each has given 'each' .*, (write .*)", said) == ([advice] if advice else [])
+    assert (error, names["seen"]) == (None, expected)
+    assert said.count(COLUMNS.format(variable)) == 1
+
+
+@pytest.mark.parametrize(
+    ("variable", "argument"),
+    [
+        ("each", "total(**each)"),
+        ("each", "sum(each.values())"),
+        ("each", "sum(each[name] for name in 'xy')"),
+        ("each", "int(pandas.Series(each).sum())"),
+        ("each", "scored(each)"),
+        ("each", "model.score(item=each)"),
+        ("row", "sum(dict(row).values())"),
+        ("test_record", "sum(dict(test_record).values())"),
+    ],
+)
+def test_a_table_gives_its_rows_to_code_that_asks_for_them(shell, names, variable, argument):
+    run(shell, TABLE)
+
+    error, said = attempt(shell, f"{COUNTED} 2 --each {variable}=table\npredict({argument})")
+
+    assert (error, names["seen"]) == (None, [4, 6])
+    assert "columns" not in said
+
+
+def test_columns_are_named_also_if_the_cell_then_fails(shell, names):
+    run(shell, TABLE)
+
+    error, said = attempt(shell, f"{COUNTED} 2 --each each=table\npredict(dict(each))")
+
+    assert error is not None
+    assert COLUMNS.format("each") in said
 
 
 def test_calls_in_arguments_run_for_each_value_and_see_it(shell, names):
