@@ -153,6 +153,8 @@ def _asks_for_rows(variable: str, cell: str, names: Mapping[str, Any]) -> bool:
 
 def _is_row(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tuple[object, str]]) -> bool:
     """Whether some code needs the variable to be a row, or passes it to such code."""
+    if _binds_again(variable, code):
+        return False
     for node in ast.walk(code):
         if _used_as_row(node) == variable:
             return True
@@ -171,6 +173,17 @@ def _is_row(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tu
             definition = definition_of(function.__code__, function.__code__.co_filename)
             if definition is not None and _is_row(parameter, definition, function.__globals__, seen):
                 return True
+    return False
+
+
+def _binds_again(variable: str, code: ast.AST) -> bool:
+    """Whether a name can mean something else in some code, as after `column = table[column]`, or in a lambda."""
+    own_parameters = list(ast.iter_child_nodes(code.args)) if hasattr(code, "args") else []
+    for node in ast.walk(code):
+        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) and node.id == variable:
+            return True
+        if isinstance(node, ast.arg) and node.arg == variable and node not in own_parameters:
+            return True
     return False
 
 

@@ -139,6 +139,10 @@ table = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})
 def renamed(name): return name + '_mean'
 def dummies(name): return list(pandas.get_dummies(table, columns=[name]))[0]
 def like(frame, name): return int(frame.filter(like=name).sum().sum())
+def replaced(column):
+    column = table[column]
+    return int(column.values.sum())
+def hidden(x): return int(table[x].sum() + table.apply(lambda x: x['x'], axis=1).sum())
 def total(x, y): return x + y
 def scored(item): return {f"score of {item}": item['x'] + item['y']}.popitem()[1]
 class Model:
@@ -157,6 +161,8 @@ COLUMNS = "--each gives '{}' the names of the columns. For the rows, write table
         ("each", "dummies(each)", ["y", "x"]),
         ("each", "like(table, each)", [3, 7]),
         ("each", "each[0] + each[-1] + each[:3]", ["xxx", "yyy"]),
+        ("each", "replaced(each)", [3, 7]),
+        ("each", "hidden(each)", [6, 10]),
         ("growth", "growth", ["x", "y"]),
     ],
 )
