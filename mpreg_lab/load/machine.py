@@ -14,8 +14,8 @@ from mpreg_lab.system.run_queues import queued_by_thread_s
 from .account import MachineUse
 
 _PROBE_S = 0.05
-_GIL_WAIT_S = 0.004
-"""A thread that computes hands over the GIL 5 ms after another has asked for it."""
+_GIL_WAIT_S = 0.001
+"""A thread that computes hands over the GIL 5 ms after another has asked for it, which need not be the probe."""
 _FEWEST_PROBES = 3
 
 

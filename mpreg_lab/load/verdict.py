@@ -46,6 +46,8 @@ _COMPUTES = 0.05
 _STRETCHED = 1.5
 _ONE_PROCESSOR = (0.8, 1.15)
 _FULL = 0.8
+_GIL_HELD = 0.65
+"""On a busy machine, only 80% of the probes may wait for a GIL that is always held, and 45% for one that is not."""
 _READY = (0.25, 0.6)
 """Others have the processors if steps wait for one for the first share of their time, and want one for the second."""
 _BRIEF_S = 0.002
@@ -414,7 +416,7 @@ class _Judge:
             if nodes is threads and machine is not None and machine.gil_share is not None:
                 # On a busy machine, the thread that has the GIL gets only a part of a processor.
                 used = machine.gil_share
-                is_held = min(used, (machine.own_cpu_s + machine.waited_s) / account.elapsed_s) >= _FULL
+                is_held = used >= _GIL_HELD and machine.own_cpu_s + machine.waited_s >= _FULL * account.elapsed_s
                 is_crowded = self._total_s >= _STRETCHED * account.elapsed_s
                 is_cause = is_held and is_crowded and total.cpu_s >= _DOMINATES * machine.own_cpu_s
             else:

@@ -6,6 +6,7 @@ import gc
 import hashlib
 import os
 import signal
+import sys
 import threading
 import time
 import tracemalloc
@@ -26,6 +27,7 @@ from mpreg_lab import (
 from mpreg_lab.cluster.sending.versions import FunctionVersions
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, UnknownNodeError
 from mpreg_lab.load import generator
+from mpreg_lab.load.machine import MachineGauge
 from mpreg_lab.system.machine import has_gil, usable_processors
 from mpreg_lab.testing import AsyncTestContext
 from mpreg_lab.testing.faults import Kill, Pause
@@ -170,6 +172,24 @@ def test_the_gil_is_named_only_for_python_on_threads():
     assert "--processes" in python.finding
     assert native.bottleneck.cause != "gil"
     assert waiting.bottleneck.cause == "function"
+
+
+@pytest.mark.slow
+@pytest.mark.skipif(not has_gil() or usable_processors() < 2, reason="the processor is then the limit")
+@pytest.mark.skipif(sys.platform != "linux", reason="the GIL is probed only on Linux")
+@pytest.mark.parametrize(("share", "is_named"), [(0.7, True), (0.6, False)])
+def test_the_gil_is_named_if_most_probes_wait_for_it(monkeypatch, share, is_named):
+    use_since = MachineGauge.use_since
+
+    def with_share(*args, **options):
+        use = use_since(*args, **options)
+        return type(use)(use.processors, use.own_cpu_s, use.waited_s, share)
+
+    monkeypatch.setattr(MachineGauge, "use_since", with_share)
+    with LocalCluster(2, slots=16) as cluster:
+        load = load_test(cluster, crunch, args=(300_000,), callers=4, seconds=2, warm_up=0)
+
+    assert (load.bottleneck.cause == "gil") == is_named
 
 
 @pytest.mark.slow
