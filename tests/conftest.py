@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import gc
+import linecache
 import os
 import signal
 import sys
 from collections.abc import Callable, Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
+from types import ModuleType
 
 import pytest
 
@@ -164,6 +166,18 @@ def _no_seed_left() -> Iterator[None]:
         numpy.set_bit_generator(numpy.MT19937())
     if hasattr(torch, "initial_seed") and GLOBAL_GENERATORS["torch"].shows_seed(torch):
         torch.seed()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _no_seeding_module_left(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """Forget the modules with a seed that a file has written. The cell magics of later files would follow the seed."""
+    before = set(sys.modules)
+    yield
+    for name in sys.modules.keys() - before:
+        module = sys.modules.get(name)
+        path = Path(vars(module).get("__file__") or "") if type(module) is ModuleType else Path()
+        if path.is_relative_to(tmp_path_factory.getbasetemp()) and "seed" in "".join(linecache.getlines(str(path))):
+            del sys.modules[name]
 
 
 @pytest.fixture(autouse=True)

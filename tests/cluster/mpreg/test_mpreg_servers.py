@@ -243,7 +243,7 @@ def test_a_busy_server_is_not_lost(theirs: MpregCluster, ours: LocalCluster):
 
     def block() -> str:
         began.set()
-        release.wait()
+        release.wait(90)  # If the test fails, the server must still be able to end.
         return "done"
 
     server = theirs.start({"block": block, "add": add})
@@ -262,13 +262,14 @@ def test_steps_for_a_blocked_server_run_after_it_has_closed_their_connections(th
 
     def block() -> str:
         began.set()
-        release.wait()
+        release.wait(90)  # If the test fails, the server must still be able to end.
         server.drop_unread()
         return "done"
 
     server = theirs.start({"block": block, "add": add})
     ours.join(server.url)
     assert list(ours.map("add", range(20))) == list(range(1, 21))
+    until(lambda: ours.nodes[server.name].slots == SLOTS)  # The map may have added some for a moment.
     blocking = ours.submit(Workflow([Step("x", "block")]))
     began.wait()
     waiting = [ours.submit(Workflow([Step("x", "add", (i,))])) for i in range(20)]
