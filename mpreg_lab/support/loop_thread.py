@@ -10,7 +10,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 from weakref import WeakSet
@@ -157,7 +157,7 @@ class LoopThread:
     def stop(self) -> None:
         """Cancel the remaining tasks, end the thread and close the loop. May be called twice.
 
-        Tasks that are still running one second after their cancellation are abandoned.
+        Tasks and threads that are still running one second after their cancellation are abandoned.
 
         Raises:
             WrongThreadError: If called on the loop itself.
@@ -172,6 +172,10 @@ class LoopThread:
 
     def _run(self) -> None:
         asyncio.set_event_loop(self.loop)
+        # Closing a loop does not wait for the threads of `to_thread`, and `shutdown_default_executor` has no limit.
+        workers: list[runtime.Thread] = []
+        executor = ThreadPoolExecutor(None, "asyncio", initializer=lambda: workers.append(runtime.current_thread()))
+        self.loop.set_default_executor(executor)
         try:
             self.loop.run_forever()
             self._cancel_tasks()
@@ -179,6 +183,9 @@ class LoopThread:
         finally:
             asyncio.set_event_loop(None)
             self.loop.close()
+        until_s = runtime.monotonic() + _CANCEL_S
+        for worker in workers:
+            worker.join(max(0.0, until_s - runtime.monotonic()))
 
     def _cancel_tasks(self) -> None:
         tasks = asyncio.all_tasks(self.loop)
