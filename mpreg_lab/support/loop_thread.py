@@ -10,7 +10,7 @@ import asyncio
 import os
 import signal
 from collections.abc import Callable, Coroutine
-from concurrent.futures import Future, ThreadPoolExecutor
+from concurrent.futures import Future
 from functools import wraps
 from typing import Any, ParamSpec, TypeVar
 from weakref import WeakSet
@@ -172,16 +172,15 @@ class LoopThread:
 
     def _run(self) -> None:
         asyncio.set_event_loop(self.loop)
-        # Closing a loop does not wait for the threads of `to_thread`, and `shutdown_default_executor` has no limit.
-        workers: list[runtime.Thread] = []
-        executor = ThreadPoolExecutor(None, "asyncio", initializer=lambda: workers.append(runtime.current_thread()))
-        self.loop.set_default_executor(executor)
         try:
             self.loop.run_forever()
             self._cancel_tasks()
             self._run_briefly(self.loop.create_task(self.loop.shutdown_asyncgens()))
         finally:
             asyncio.set_event_loop(None)
+            # Closing a loop does not wait for the threads of `to_thread`, and `shutdown_default_executor` has no limit.
+            # An executor of our own would need an import that fails once the interpreter has begun to exit.
+            workers = list(getattr(getattr(self.loop, "_default_executor", None), "_threads", ()))
             self.loop.close()
         until_s = runtime.monotonic() + _CANCEL_S
         for worker in workers:
