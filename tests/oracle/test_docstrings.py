@@ -11,8 +11,6 @@ from tests.support.environments import ROOT
 
 ERRORS, SILENT = 5 / 500, 2 / 500
 """The shares that may fail and differ silently: some examples are about the identity or the memory of their arrays."""
-ABOUT_MEMORY = ("asfortranarray", "astype", "atleast_3d", "may_share_memory", "radians", "require")
-"""Examples of NumPy that test which memory an array has, as `differences.md` describes. They do not count."""
 
 
 def check(*arguments, timeout_s):
@@ -27,7 +25,6 @@ def check(*arguments, timeout_s):
     count = int(last.removesuffix(" examples"))
     errors = [line for line in lines if line.startswith("error ")]
     silent = [line for line in lines if line.startswith("silent ")]
-    silent = [line for line in silent if line.split()[1].removeprefix("numpy.") not in ABOUT_MEMORY]
     assert not [line for line in errors if "cannot be sent" in line or "steps failed" in line]
     assert len(errors) <= math.ceil(ERRORS * count), errors
     assert len(silent) <= math.ceil(SILENT * count), silent
