@@ -47,7 +47,7 @@ _STRETCHED = 1.5
 _ONE_PROCESSOR = (0.8, 1.15)
 _FULL = 0.8
 _GIL_HELD = 0.65
-"""On a busy machine, only 80% of the probes may wait for a GIL that is always held, and 45% for one that is not."""
+"""The share of probes that must wait for the GIL. On a busy machine, some miss a held GIL or wait for a free one."""
 _READY = (0.25, 0.6)
 """Others have the processors if steps wait for one for the first share of their time, and want one for the second."""
 _BRIEF_S = 0.002
