@@ -43,6 +43,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
 from mpreg_lab.support.deprecation import user_line, warn_deprecated
+from mpreg_lab.support.loop_thread import spawn_on
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
 from mpreg_lab.transport.base import Connection
@@ -811,7 +812,7 @@ class RunOwner:
         if self._loop.is_closed():
             raise ConnectionLostError("the cluster was stopped. Run the workflow on another one: run(run.workflow)")
         starting = self._client.rerun(plan, timeout, results, CallerContext(), listed=listed)
-        return asyncio.run_coroutine_threadsafe(starting, self._loop)
+        return spawn_on(self._loop, starting)
 
     @property
     def here(self) -> bool:

@@ -172,6 +172,18 @@ def _is_plain_call(workflow: Workflow) -> bool:
     return replace(step, args=(), kwargs={}) == Step(step.name, step.function)
 
 
+class _ExpiringRuns(list[Run]):
+    """Gives each run its expiry before it is sent. Under overload, the request gets its run too late for that."""
+
+    def __init__(self, expiry_s: float) -> None:
+        self._expiry_s = expiry_s
+
+    def append(self, run: Run) -> None:
+        expiries_s[run.id] = self._expiry_s
+        run.at_end(partial(expiries_s.pop, run.id, None))
+        super().append(run)
+
+
 class Request:
     """One execution of a task. Must be used on one event loop.
 
@@ -211,17 +223,16 @@ class Request:
                         return
                     self._call = self.ended_s = None  # It needs a run, as in `Verbs.call`.
                 task = Workflow((task,))
+            started = [] if expiry_s is None else _ExpiringRuns(expiry_s)
             if isinstance(task, GrowingWorkflow):
                 run = await started_run(start_growing(submitter, task, None, listed=False, context=context))
+                started.append(run)
             else:
-                run = await submitter.start_async(task, None, context, waits=True, listed=False)
+                run = await submitter.start_async(task, None, context, started, waits=True, listed=False)
         except MpregError as error:
             self.error, self.ended_s = error, runtime.monotonic()
             return
         self._run = run
-        if expiry_s is not None:
-            expiries_s[run.id] = expiry_s
-            run.at_end(partial(expiries_s.pop, run.id, None))
         await self._wait(run, run.at_end, on_sent)
 
     async def _wait(

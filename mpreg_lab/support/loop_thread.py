@@ -11,7 +11,8 @@ import os
 import signal
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
-from functools import wraps
+from contextlib import suppress
+from functools import partial, wraps
 from typing import Any, ParamSpec, TypeVar
 from weakref import WeakSet
 
@@ -58,6 +59,43 @@ def uninterrupted(function: Callable[P, T]) -> Callable[P, T]:
                 signal.raise_signal(signal.SIGINT)
 
     return call
+
+
+def spawn_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+    """Start a coroutine from any thread. It never begins if its future is cancelled before the loop gets to it.
+
+    `asyncio.run_coroutine_threadsafe` would still run it up to its first wait. That is enough to submit a run, after
+    the caller has cancelled all runs that it knows of.
+    """
+    future: Future[T] = Future()
+
+    def start() -> None:
+        task = loop.create_task(coroutine)
+        task.add_done_callback(partial(_copy_outcome, future))
+        if future.cancelled():
+            task.cancel()
+        else:
+            future.add_done_callback(partial(_forward_cancellation, task))
+
+    loop.call_soon_threadsafe(start)
+    return future
+
+
+def _copy_outcome(future: Future[T], task: asyncio.Task[T]) -> None:
+    if task.cancelled():
+        future.cancel()
+    if not future.set_running_or_notify_cancel():
+        return
+    if (error := task.exception()) is not None:
+        future.set_exception(error)
+    else:
+        future.set_result(task.result())
+
+
+def _forward_cancellation(task: asyncio.Task[T], future: Future[T]) -> None:
+    if future.cancelled():
+        with suppress(RuntimeError):  # The loop is closed.
+            task.get_loop().call_soon_threadsafe(task.cancel)
 
 
 class LoopThread:
@@ -115,7 +153,7 @@ class LoopThread:
             raise ClusterStoppedError("the cluster was stopped. Create another one")
         token = started_at.set(user_line())  # The task gets a copy of this context.
         try:
-            return asyncio.run_coroutine_threadsafe(coroutine, self.loop)
+            return spawn_on(self.loop, coroutine)
         finally:
             started_at.reset(token)
 

@@ -171,9 +171,14 @@ class Starter(Submitter):
         return self.aio.call_now(step, waits=waits, started=started, context=context) if can_call else None
 
     async def start_async(
-        self, workflow: Workflow, timeout: float | None = None, context: CallerContext | None = None, **options: bool
+        self,
+        workflow: Workflow,
+        timeout: float | None = None,
+        context: CallerContext | None = None,
+        started: list[Run] | None = None,
+        **options: bool,
     ) -> Run:
-        """Async variant of `start`, for a workflow that does not grow."""
+        """Async variant of `start`, for a workflow that does not grow. For `started`, see `AsyncClient.begin`."""
         if self.fit_workflow is not None and isinstance(workflow, Workflow) and not self.loop.here:
             await in_a_thread(partial(self.fit_workflow, workflow, None))
         workflow = self._placed(workflow)
@@ -182,7 +187,7 @@ class Starter(Submitter):
             add = partial(self._add_workflow, open_run, workflow, timeout, context, "submit()", waits=False)
             if (added := await in_a_thread(add)) is not None:
                 return added
-        started: list[Run] = []
+        started = [] if started is None else started
         try:
             if not (self.loop.alive and self.aio.begin_now(workflow, timeout, started, context, **options)):
                 await self._awaited(self.aio.begin(workflow, timeout, started, context, **options))

@@ -1,0 +1,96 @@
+"""Work that its caller gives up while the cluster's event loop is busy does not start afterwards."""
+
+import asyncio
+import os
+import signal
+import threading
+import time
+from contextlib import contextmanager
+
+import pytest
+
+from mpreg_lab import LocalCluster, Step, Workflow, load_test
+from mpreg_lab.client.session import Session
+
+MARK = Workflow([Step("a", "mark")])
+
+
+@pytest.fixture
+def marks():
+    return []
+
+
+@pytest.fixture
+def cluster(marks):
+    with LocalCluster(1, share_values=True) as cluster:
+        cluster.register(lambda: marks.append(1), name="mark")
+        yield cluster
+
+
+@contextmanager
+def busy_loop(cluster):
+    is_busy, may_go_on = threading.Event(), threading.Event()
+    cluster._loop.call_soon(lambda: (is_busy.set(), may_go_on.wait(60)))
+    is_busy.wait()
+    try:
+        yield
+    finally:
+        may_go_on.set()
+
+
+async def cancel_soon(work):
+    task = asyncio.ensure_future(work)
+    await asyncio.sleep(0)
+    task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled()
+
+
+def assert_only_ran(cluster, marks, times):
+    cluster.run(MARK, timeout=60)  # It queues behind anything that was left.
+    assert (len(cluster.runs), len(marks)) == (times + 1, times + 1)
+
+
+async def test_a_cancelled_task_starts_no_run(cluster, marks):
+    with busy_loop(cluster):
+        await cancel_soon(cluster.run_async(MARK, timeout=60))  # With a timeout, only the loop can start a run.
+
+    assert_only_ran(cluster, marks, 0)
+
+
+async def test_a_cancelled_task_starts_no_rerun(cluster, marks):
+    run = await cluster.run_async(MARK)
+    with busy_loop(cluster):
+        await cancel_soon(run.rerun_async(from_step="a"))
+
+    assert_only_ran(cluster, marks, 1)
+
+
+def test_an_interrupted_caller_starts_no_run(cluster, marks, monkeypatch):
+    wait = cluster._loop.wait
+
+    def interrupted_wait(future):
+        threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGINT)).start()
+        return wait(future)
+
+    with busy_loop(cluster), monkeypatch.context() as patch:
+        patch.setattr(cluster._loop, "wait", interrupted_wait)
+        with pytest.raises(KeyboardInterrupt):
+            cluster.run(MARK, timeout=60)
+
+    assert_only_ran(cluster, marks, 0)
+
+
+def test_a_request_that_reaches_the_loop_after_its_timeout_does_not_start(cluster, marks, monkeypatch):
+    def args(number):
+        if number == 1:  # The cluster's loop gets to this request after its timeout, but before the generator wakes.
+            monkeypatch.setattr(Session, "accepts_runs", False)  # As when other messages wait.
+            monkeypatch.setattr(Session, "is_direct", False)
+            cluster._loop.call_soon(time.sleep, 0.7)
+            generator = asyncio.get_running_loop()
+            generator.call_soon(generator.call_soon, time.sleep, 1.5)
+        return () if number < 2 else next(iter(()))
+
+    load = load_test(cluster, "mark", args=args, callers=1, seconds=60, timeout=0.5, warm_up=0)
+
+    assert (load.errors, len(marks)) == ({"timeout": 1}, 1)
