@@ -86,7 +86,9 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
             if reason.released:
                 _say(f"KNOWN BREAK {name}: {reason.reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
-    _say("".join(f"WORSE {name}\n" for name in worse) + f"{len(worse)} of {len(programs)} programs are worse.")
+    for name in worse:
+        _say(f"WORSE {verdicts[name].findings[0]}")
+    _say(f"{len(worse)} of {len(programs)} programs are worse.")
     return 1 if worse else 0
 
 

@@ -135,7 +135,7 @@ def run_ci(folder, failing, *arguments):
     for name in (*tools, ".venv/bin/pytest", ".venv/bin/python", ".venv/bin/pip", "build/light/bin/pytest"):
         program = folder / name
         program.parent.mkdir(parents=True, exist_ok=True)
-        program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -qe "{failing}"\n')
+        program.write_text(f'#!/bin/sh\n! echo "{program.name} $*" | grep -e "{failing}"\n')
         program.chmod(0o755)
     environment = os.environ | {"PATH": f"{folder / 'bin'}{os.pathsep}{os.environ['PATH']}"}
     command = ["bash", ".ci/run", *arguments]
@@ -161,6 +161,13 @@ def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, 
     assert done.returncode == bool(parts)
     assert re.findall(r"(?m)^=== (\w+)", done.stdout) == EACH_COMMIT
     assert re.findall(r"(\w+)  FAILED", done.stdout) == parts
+
+
+def test_the_end_of_the_log_repeats_what_has_failed(tmp_path):
+    done = run_ci(tmp_path, "tests.gate")
+
+    end = done.stdout.partition("=== models\n")[2]
+    assert end.startswith("--- the end of gate, which has failed\npython -m tests.gate check\n\nMinutes:")
 
 
 def test_an_unknown_part_is_refused_before_anything_runs(tmp_path):
