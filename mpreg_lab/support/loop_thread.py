@@ -70,12 +70,10 @@ def spawn_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T])
     future: Future[T] = Future()
 
     def start() -> None:
+        loop.call_soon(lambda: future.cancelled() and task.cancel())  # Directly before the first step of the task.
         task = loop.create_task(coroutine)
         task.add_done_callback(partial(_copy_outcome, future))
-        if future.cancelled():
-            task.cancel()
-        else:
-            future.add_done_callback(partial(_forward_cancellation, task))
+        future.add_done_callback(partial(_forward_cancellation, task))
 
     loop.call_soon_threadsafe(start)
     return future

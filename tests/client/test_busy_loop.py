@@ -1,16 +1,21 @@
 """Work that its caller gives up while the cluster's event loop is busy does not start afterwards."""
 
 import asyncio
-import os
+import gc
 import signal
 import threading
 import time
+import traceback
+from concurrent.futures import Future
 from contextlib import contextmanager
 
 import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow, load_test
 from mpreg_lab.client.session import Session
+from mpreg_lab.cluster import local
+from mpreg_lab.support.frames import current_frames
+from tests.support.waiting import until
 
 MARK = Workflow([Step("a", "mark")])
 
@@ -66,17 +71,56 @@ async def test_a_cancelled_task_starts_no_rerun(cluster, marks):
     assert_only_ran(cluster, marks, 1)
 
 
-def test_an_interrupted_caller_starts_no_run(cluster, marks, monkeypatch):
-    wait = cluster._loop.wait
+def interrupt_soon(function, *args, **kwargs):
+    """Interrupt a function once it waits for the cluster's loop."""
+    caller, waits = threading.get_ident(), Future.result.__code__
 
-    def interrupted_wait(future):
-        threading.Timer(0.05, os.kill, (os.getpid(), signal.SIGINT)).start()
-        return wait(future)
+    def is_waiting():
+        return any(frame.f_code is waits for frame, _ in traceback.walk_stack(current_frames()[caller]))
 
-    with busy_loop(cluster), monkeypatch.context() as patch:
-        patch.setattr(cluster._loop, "wait", interrupted_wait)
-        with pytest.raises(KeyboardInterrupt):
-            cluster.run(MARK, timeout=60)
+    def interrupt():
+        until(is_waiting)
+        signal.pthread_kill(caller, signal.SIGINT)
+
+    interrupter = threading.Thread(target=interrupt)
+    with pytest.raises(KeyboardInterrupt):  # noqa: PT012
+        interrupter.start()
+        function(*args, **kwargs)
+    interrupter.join()
+
+
+def test_an_interrupted_caller_starts_no_run(cluster, marks):
+    with busy_loop(cluster):
+        interrupt_soon(cluster.run, MARK, timeout=60)
+
+    assert_only_ran(cluster, marks, 0)
+
+
+def test_an_interrupted_caller_starts_no_rerun(cluster, marks):
+    run = cluster.run(MARK)
+    with busy_loop(cluster):
+        interrupt_soon(run.rerun, from_step="a")
+
+    assert_only_ran(cluster, marks, 1)
+
+
+def test_an_interrupted_look_at_the_nodes_leaves_no_coroutine_behind(cluster, monkeypatch, recwarn):
+    monkeypatch.setattr(local, "_ANSWER_S", 60)
+    with busy_loop(cluster):
+        interrupt_soon(cluster._members)
+
+    cluster.run(MARK, timeout=60)
+    gc.collect()
+    assert [str(warning.message) for warning in recwarn] == []
+
+
+def test_a_coroutine_that_is_cancelled_while_its_task_waits_for_its_turn_never_begins(cluster, marks):
+    async def mark():
+        marks.append(1)
+
+    with busy_loop(cluster):
+        future = cluster._loop.spawn(mark())
+        cluster._loop.call_soon(future.cancel)  # The loop gets here after it has created the task.
 
     assert_only_ran(cluster, marks, 0)
 

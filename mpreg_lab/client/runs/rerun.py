@@ -180,6 +180,7 @@ def _started(started: Future[R]) -> R:
     try:
         return started.result()
     except KeyboardInterrupt:
+        started.cancel()
         started.add_done_callback(_cancel)
         raise
 
