@@ -47,6 +47,13 @@ NOTES = (
     *_OF_ASSIGNMENT,
     _STOPPED,
     r"Checking the cache: .* with all side effects\.",
+    # About the data of a load test.
+    r"--each gives '\w+' the names of the columns\. ",
+    r"The requests take the first [\d,]+ values of ",
+    r"Only the first [\d,]+ values are prepared, and repeated\. ",
+    r"Preparing [\d,]+ values takes about ",
+    r".* ran in the notebook, before the load[,.] ",
+    r"line \d+: each request (?:starts with a copy of|repeats this seed,) ",
     # Warnings that a result may differ. The result itself is compared.
     rf".*{SEED_WARNING}",
     r".*CopyWarning: .* uses the order of the set .*\n  ",

@@ -106,6 +106,35 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
     assert "60 passed" in ran.stdout, ran.stdout
 
 
+LOAD = "%%mpreg_load --callers 1 --seconds 0.1 --warm-up 0"
+NOTES_OF_LOADS = [
+    "%load_ext mpreg_lab\nimport itertools, random, pandas\ntable = pandas.DataFrame({'x': [1]})\n"
+    "rng = random.Random(0)\ndef same(x):\n    return x",
+    f"{LOAD} --each column=table\nsame(column)",
+    f"{LOAD}\nx = rng.random()",
+    f"{LOAD}\nx = random.Random(1)",
+    f"{LOAD}\nsame(len(table))",
+    f"{LOAD} --each n=itertools.count()\nsame(n)",
+]
+
+
+@pytest.mark.slow
+def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
+    notebook = execute(new_notebook(cells=[new_code_cell(cell) for cell in NOTES_OF_LOADS]), tmp_path)
+    noted = [cell for cell in notebook.cells if any(output.get("name") == "stdout" for output in cell.outputs)]
+    for cell in noted:  # Earlier releases had other notes, or none.
+        cell.outputs = [output for output in cell.outputs if output.get("name") != "stdout"]
+    nbformat.write(notebook, tmp_path / "loads.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
+    command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
+    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+
+    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+
+    assert len(noted) == 5
+    assert "6 passed" in ran.stdout, ran.stdout
+
+
 REAL_DIFFERENCES = {
     1: ("\nlast = square(total)", ""),
     3: ("ns = numbers(3)", "ns = numbers(3)\nhalf(1)"),

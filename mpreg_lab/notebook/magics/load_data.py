@@ -188,18 +188,19 @@ def _binds_again(variable: str, code: ast.AST) -> bool:
 
 
 def _used_as_row(node: ast.AST) -> str | None:
-    """Return the variable in `row["x"]`, `row.items()`, `f(**row)`, `DataFrame([row])` or `Series(row)`."""
+    """Return the variable in `row["x"]`, `row.items()`, `f(**row)` or `DataFrame([row])`.
+
+    Not in `name[i]` or `Series(name)`, which also work with the name of a column.
+    """
     match node:
-        case ast.Subscript(slice=ast.Slice() | ast.UnaryOp() | ast.Constant(int())):
-            return None  # The name of a column has such parts too.
-        case ast.Subscript(ast.Name(variable)) | ast.keyword(None, ast.Name(variable)):
+        case ast.Subscript(ast.Name(variable), ast.Constant(str()) | ast.JoinedStr()):
+            return variable
+        case ast.keyword(None, ast.Name(variable)):
             return variable
         case ast.Attribute(ast.Name(variable), method) if method in _ONLY_OF_ROWS:
             return variable
-        case ast.Call(
-            ast.Name(kind) | ast.Attribute(attr=kind), [ast.Name(variable) | ast.List([ast.Name(variable)]), *_]
-        ):
-            return variable if kind in ("DataFrame", "Series") else None
+        case ast.Call(ast.Name("DataFrame") | ast.Attribute(attr="DataFrame"), [ast.List([ast.Name(variable)]), *_]):
+            return variable
     return None
 
 
