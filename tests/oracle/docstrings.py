@@ -22,6 +22,7 @@ from itertools import islice
 from typing import NamedTuple
 
 from IPython.utils.capture import capture_output
+from matplotlib import pyplot
 
 from mpreg_lab.support.parsing import parse_module
 from tests.oracle.kernel import Notebook
@@ -34,7 +35,8 @@ _ASSUMED = "import datetime, networkx as nx, numpy as np, pandas as pd"
 _WITH_METHODS = ("DataFrame", "Series", "Graph")
 _LEFT_OUT = re.compile(
     r"plt\.|plot|draw|http|s3:|fetch_|open\(|input\(|option|[Cc]onfig|seterr|setbufsize|clipboard|/tmp|read_|write_|"
-    r"to_(csv|sql)|\.test\(|help\(|load\(|save|\bid\(|register|empty|ndarray\(|timeit|now\(|today"
+    r"to_(csv|sql)|\.test\(|help\(|load\(|save|\bid\(|register|empty|ndarray\(|timeit|now\(|today|"
+    r"recarray\(|eigenvector_centrality_numpy"
 )
 """Examples with figures, files, the network, settings, or values that differ between processes or times."""
 
@@ -80,12 +82,15 @@ def differences(notebook: Notebook, chosen: Iterable[Example], *, assigns: bool)
     before = dict(names)
     for example in chosen:
         notebook.require(f"{_ASSUMED}\n{example.imports}")
+        pyplot.close("all")
         outcome = notebook.run(f"%%mpreg_workflow -o run {'--assign' * assigns}\n{example.cell}")
         if outcome.error is not None:
             yield Difference(example.name, "error", repr(outcome.error)[:300])
         elif wrong := _wrong_parts(example, names if assigns else names["run"], outcome.printed):
             has_message = bool(names["run"].notices) or "stayed on its node" in wrong[0]
-            yield Difference(example.name, "said" if has_message else "silent", wrong[0][:300])
+            is_missing = all(" is UnknownStepError(" in part for part in wrong)  # `run[name]` raises that.
+            kind = "said" if has_message else "error" if is_missing else "silent"
+            yield Difference(example.name, kind, wrong[0][:300])
         for name in names.keys() - before.keys():
             del names[name]
         names.update(before)
@@ -134,6 +139,7 @@ def _as_cells(docstring: str) -> tuple[str, str]:
 
 def _in_plain_python(imports: str, cell: str) -> tuple[dict[str, str], list[str]]:
     names = {"__name__": "__main__"}
+    pyplot.close("all")  # An example can draw into the figure of an earlier one.
     with capture_output() as shown, warnings.catch_warnings(action="ignore"):
         exec(f"{_ASSUMED}\n{imports}", names)
         imported = dict(names)
