@@ -153,7 +153,7 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
         changes.append(("result", f"printed: {now.printed!r} instead of {then.printed!r}"))
     if 0 < now.width < then.width:
         changes.append(("parallel", f"{now.width} steps can run at once instead of {then.width}"))
-    if lost := [name for name in then.hits if seen.hits.get(name) is False]:
+    if lost := _lost_hits(outcome, then):
         changes.append(("cache", f"these steps are computed again: {', '.join(lost)}"))
     # Which steps of a failed run have ended depends on timing.
     if not now.error and (vanished := _vanished_hits(outcome, then)):
@@ -173,6 +173,20 @@ def _changes(cell: Cell, outcome: Outcome, then: Facts) -> list[tuple[str, str]]
     ):
         changes.append(("nbval", difference))
     return changes
+
+
+def _lost_hits(outcome: Outcome, then: Facts) -> list[str]:
+    """Return the cached steps that are computed now. Of equal steps in one run, chance decides which one computes."""
+    seen = outcome.seen
+    keys = {step["name"]: step.get("key") for step in seen.steps}
+    gained = [keys[name] for name in outcome.facts.hits if name not in then.hits and keys[name]]
+    lost = []
+    for name in [name for name in then.hits if seen.hits.get(name) is False]:
+        if keys[name] in gained:
+            gained.remove(keys[name])
+        else:
+            lost.append(name)
+    return lost
 
 
 def _vanished_hits(outcome: Outcome, then: Facts) -> list[str]:

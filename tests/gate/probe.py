@@ -185,6 +185,7 @@ def _steps(record: Any) -> list[dict[str, Any]]:
                 "name": name,
                 "status": step.status.value,
                 "needs": list(step.plan.needs),
+                "key": getattr(getattr(step, "cache", None), "key", ""),
                 "is_helper": line is not None and line.is_helper,
                 "is_stage": getattr(line, "is_stage", False),
                 "stages": [stage for loop in getattr(line, "stages", ()) for stage in loop],

@@ -99,6 +99,22 @@ def test_a_vanished_step_is_a_lost_hit_unless_its_items_are_hits(then, now, aspe
     assert [finding.aspect for finding in findings] == aspects
 
 
+@pytest.mark.parametrize(
+    ("then", "keys", "aspects"),
+    [(["a"], "xx", []), (["a"], "xy", ["cache"]), (["a"], ["", ""], ["cache"]), (["a", "b"], "xx", ["cache"])],
+)
+def test_only_equal_steps_can_exchange_a_hit(then, keys, aspects):
+    [program] = parse("own", "#### one_cell\npass")
+    steps = [
+        {"name": name, "status": status, "key": key, "is_helper": False}
+        for name, status, key in zip("ab", ("done", "cached"), keys, strict=True)
+    ]
+
+    now = Outcome(Facts(hits=["b"]), Seen(steps=steps), {})
+
+    assert [finding.aspect for finding in findings_in(program, [now], "earlier", [Facts(hits=then)])] == aspects
+
+
 def test_a_worse_result_needs_a_baseline_that_was_wrong():
     reason = Reason("it is better so", ("earlier",), ("result",), ("own/*",), unseen="a call may draw")
 
