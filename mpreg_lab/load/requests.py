@@ -39,7 +39,6 @@ from mpreg_lab.workflow.record import (
     StepTable,
 )
 from mpreg_lab.workflow.scheduling.throttles import throttle_of
-from mpreg_lab.workflow.steps.findings import PROCESS
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.step_options import RAISE
 from mpreg_lab.workflow.steps.wrappers import name_of
@@ -157,9 +156,9 @@ def _repeatable(submitter: Starter, workflow: Workflow) -> Task:
         workflow = replace(workflow, steps=tuple(functions.with_packed_models(workflow)))
     if _is_plain_call(workflow):
         return workflow.steps[0]
-    # This watch only gives warnings, which a load test discards. It would double the cost of a brief request.
-    unwatched = {name: replace(each, watched=()) for name, each in cell.lines.items() if each.watched == (PROCESS,)}
-    return replace(workflow, cell=replace(cell, lines=cell.lines | unwatched))
+    # A load test discards the findings of watches, and comparing a model takes ten times as long as calling it.
+    unwatched = {name: replace(each, watched=()) for name, each in cell.lines.items()}
+    return replace(workflow, cell=replace(cell, lines=unwatched))
 
 
 def _is_plain_call(workflow: Workflow) -> bool:

@@ -1,5 +1,6 @@
 """`%%mpreg_load` in an IPython shell, and under nbval."""
 
+import random
 import subprocess
 import sys
 
@@ -8,6 +9,7 @@ import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, MpregError, NotationError, RoutingError
 from mpreg_lab.notebook.magics import load_cell, load_data
 from scripts.notebooks import METADATA, execute
@@ -89,6 +91,37 @@ def test_each_takes_data_as_people_have_it(shell, names):
         error, _ = attempt(shell, f"{COUNTED} 2 {options}\npredict({argument})")
 
         assert (error, repr(names["seen"])) == (None, repr(expected)), options
+
+
+@pytest.mark.parametrize(
+    ("cell", "expected"),
+    [
+        ("v = embed(2)\npredict(v)", [2.0]),
+        ("v = embed(2)\nw = embed(3)\nn = sum(v)\npredict((n, w))", (2.0, [3.0])),
+        ("vs = [embed(n) for n in range(2)]\npredict(vs)", [[0.0], [1.0]]),
+        ("vs = []\nfor n in range(2):\n    vs.append(embed(n))\npredict(vs)", [[0.0], [1.0]]),
+        ("v = embed(2)\nv.append(1)\npredict(v)", [2.0, 1]),
+    ],
+)
+def test_a_request_does_not_compare_the_variables_of_its_steps(shell, names, monkeypatch, cell, expected):
+    run(shell, "weights = [1.0]\ndef embed(x): return [x * weight for weight in weights]")
+    compared, changes = [], ChangeCheck.changes
+    monkeypatch.setattr(ChangeCheck, "changes", lambda *args: compared.append(1) or changes(*args))
+
+    error, _ = attempt(shell, f"{COUNTED} 20\n{cell}")
+
+    assert (error, names["seen"]) == (None, [expected] * 20)
+    assert len(compared) < 20
+
+
+def test_each_request_follows_the_seed_of_its_cell(shell, names):
+    run(shell, "import random\ndef begin(): random.seed(1)\ndef draw(): return random.random()")
+    for cell in ("random.seed(1)\nx = draw()\npredict(x)", "begin()\nx = draw()\npredict(x)"):
+        names["seen"].clear()
+
+        error, _ = attempt(shell, f"{COUNTED} 5\n{cell}")
+
+        assert (error, names["seen"]) == (None, [random.Random(1).random()] * 5)
 
 
 def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
