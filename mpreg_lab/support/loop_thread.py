@@ -70,8 +70,12 @@ def spawn_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T])
     future: Future[T] = Future()
 
     def start() -> None:
-        loop.call_soon(lambda: future.cancelled() and task.cancel())  # Directly before the first step of the task.
-        task = loop.create_task(coroutine)
+        def cancel_if_asked() -> None:
+            if future.cancelled():
+                task.cancel()
+
+        loop.call_soon(cancel_if_asked)  # It runs directly before the first step of the task.
+        task: asyncio.Task[T] = loop.create_task(coroutine)
         task.add_done_callback(partial(_copy_outcome, future))
         future.add_done_callback(partial(_forward_cancellation, task))
 
