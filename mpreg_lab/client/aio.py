@@ -812,7 +812,7 @@ class RunOwner:
         if self._loop.is_closed():
             raise ConnectionLostError("the cluster was stopped. Run the workflow on another one: run(run.workflow)")
         starting = self._client.rerun(plan, timeout, results, CallerContext(), listed=listed)
-        return spawn_on(self._loop, starting)
+        return spawn_on(self._loop, starting, undo=Run.cancel)
 
     @property
     def here(self) -> bool:

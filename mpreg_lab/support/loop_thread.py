@@ -61,11 +61,16 @@ def uninterrupted(function: Callable[P, T]) -> Callable[P, T]:
     return call
 
 
-def spawn_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T]) -> Future[T]:
+def spawn_on(
+    loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T], undo: Callable[[T], object] | None = None
+) -> Future[T]:
     """Start a coroutine from any thread. It never begins if its future is cancelled before the loop gets to it.
 
     `asyncio.run_coroutine_threadsafe` would still run it up to its first wait. That is enough to submit a run, after
     the caller has cancelled all runs that it knows of.
+
+    Args:
+        undo: Gets the result if the future was cancelled too late to stop the coroutine.
     """
     future: Future[T] = Future()
 
@@ -76,19 +81,20 @@ def spawn_on(loop: asyncio.AbstractEventLoop, coroutine: Coroutine[Any, Any, T])
 
         loop.call_soon(cancel_if_asked)  # It runs directly before the first step of the task.
         task: asyncio.Task[T] = loop.create_task(coroutine)
-        task.add_done_callback(partial(_copy_outcome, future))
+        task.add_done_callback(partial(_copy_outcome, future, undo))
         future.add_done_callback(partial(_forward_cancellation, task))
 
     loop.call_soon_threadsafe(start)
     return future
 
 
-def _copy_outcome(future: Future[T], task: asyncio.Task[T]) -> None:
+def _copy_outcome(future: Future[T], undo: Callable[[T], object] | None, task: asyncio.Task[T]) -> None:
     if task.cancelled():
         future.cancel()
     if not future.set_running_or_notify_cancel():
-        return
-    if (error := task.exception()) is not None:
+        if undo is not None and not task.cancelled() and task.exception() is None:
+            undo(task.result())
+    elif (error := task.exception()) is not None:
         future.set_exception(error)
     else:
         future.set_result(task.result())

@@ -8,10 +8,11 @@ import time
 import traceback
 from concurrent.futures import Future
 from contextlib import contextmanager
+from functools import partial
 
 import pytest
 
-from mpreg_lab import LocalCluster, Step, Workflow, load_test
+from mpreg_lab import AsyncClient, LocalCluster, RunStatus, Step, Workflow, load_test
 from mpreg_lab.client.session import Session
 from mpreg_lab.cluster import local
 from mpreg_lab.support.frames import current_frames
@@ -71,15 +72,16 @@ async def test_a_cancelled_task_starts_no_rerun(cluster, marks):
     assert_only_ran(cluster, marks, 1)
 
 
+def is_waiting(thread):
+    return any(frame.f_code is Future.result.__code__ for frame, _ in traceback.walk_stack(current_frames()[thread]))
+
+
 def interrupt_soon(function, *args, **kwargs):
     """Interrupt a function once it waits for the cluster's loop."""
-    caller, waits = threading.get_ident(), Future.result.__code__
-
-    def is_waiting():
-        return any(frame.f_code is waits for frame, _ in traceback.walk_stack(current_frames()[caller]))
+    caller = threading.get_ident()
 
     def interrupt():
-        until(is_waiting)
+        until(partial(is_waiting, caller))
         signal.pthread_kill(caller, signal.SIGINT)
 
     interrupter = threading.Thread(target=interrupt)
@@ -102,6 +104,30 @@ def test_an_interrupted_caller_starts_no_rerun(cluster, marks):
         interrupt_soon(run.rerun, from_step="a")
 
     assert_only_ran(cluster, marks, 1)
+
+
+def test_a_rerun_that_has_just_started_when_its_caller_is_interrupted_is_cancelled(cluster, marks, monkeypatch):
+    may_end, is_interrupted, reruns, rerun = threading.Event(), threading.Event(), [], AsyncClient.rerun
+
+    async def interrupted_rerun(*args, **kwargs):
+        reruns.append(await rerun(*args, **kwargs))
+        until(partial(is_waiting, threading.main_thread().ident))
+        signal.pthread_kill(threading.main_thread().ident, signal.SIGINT)
+        is_interrupted.wait(60)
+        return reruns[0]
+
+    cluster.register(lambda: marks and may_end.wait(60), name="wait_after_a_mark")
+    run = cluster.run(Workflow([Step("a", "wait_after_a_mark")]))
+    marks.append(1)
+    monkeypatch.setattr(AsyncClient, "rerun", interrupted_rerun)
+    try:
+        with pytest.raises(KeyboardInterrupt):
+            run.rerun(from_step="a")
+        is_interrupted.set()
+        until(lambda: reruns[0].status is RunStatus.CANCELLED)
+    finally:
+        is_interrupted.set()
+        may_end.set()
 
 
 def test_an_interrupted_look_at_the_nodes_leaves_no_coroutine_behind(cluster, monkeypatch, recwarn):
