@@ -10,6 +10,7 @@ A NAME is a part of a program's name, such as `loops/` or `nested_grid`.
 from __future__ import annotations
 
 import argparse
+import math
 import os
 import shutil
 import subprocess
@@ -32,6 +33,9 @@ from tests.support.environments import ROOT
 
 _MOST_REPEATS = 10
 """With more failed programs than this, a busy machine is not the cause, and new kernels would take too long."""
+_MOST_IN_BATCH = 44
+"""Each batch starts its own kernels, which takes as long as several programs."""
+_FEWEST_BATCHES = 3
 _printing = threading.Lock()
 
 
@@ -53,6 +57,13 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
     records = [Record(release) for release in options.release or read_releases()]
     reasons = read_reasons()
     verdicts: dict[str, Verdict] = {}
+    batches = in_batches(programs)
+    batch_of = {program.name: number for number, batch in enumerate(batches, 1) for program in batch}
+    if options.batch is not None:
+        if not 1 <= options.batch <= len(batches):
+            sys.exit(f"These programs have the batches 1 to {len(batches)}.")
+        programs = batches[options.batch - 1]
+        batches = [programs]
 
     def check_one(checker: Checker, program: Program) -> None:
         started_s = time.monotonic()
@@ -64,21 +75,21 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
 
     def check_alone(checker: Checker, program: Program) -> None:
         first = verdicts[program.name]
-        checker.renew()
         check_one(checker, program)
         if not verdicts[program.name].findings:
-            _say(f"UNSTEADY {program.name}: it passes in new kernels. Look for a race, or for state that stays.")
+            hint = f"Look for a race, or with --batch {batch_of[program.name]} for state that stays."
+            _say(f"UNSTEADY {program.name}: it passes in new kernels. {hint}")
             if first.has_wrong_result:  # Users get the wrong result of a race too.
                 verdicts[program.name] = first
 
     with _package(options.commit) as package:
         sys.path.insert(0, str(package))  # For its nbval plugin.
-        _for_each(programs, check_one, package, options.jobs)
+        _for_each(batches, check_one, package, options.jobs)
         failed = [program for program in programs if verdicts[program.name].findings]
         if 0 < len(failed) <= _MOST_REPEATS < len(programs):
             _say("Running the programs above again, each in new kernels.")
-            _for_each(failed, check_alone, package, options.jobs)
-    if options.weekly and not (options.names or options.release or options.parallel):
+            _for_each([[program] for program in failed], check_alone, package, options.jobs)
+    if options.weekly and not (options.names or options.release or options.parallel or options.batch):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
             _say(f"No program needs this reason: {reason.reason}")
     for name, verdict in sorted(verdicts.items()):
@@ -87,7 +98,7 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
                 _say(f"KNOWN BREAK {name}: {reason.reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
     for name in worse:
-        _say(f"WORSE {verdicts[name].findings[0]}")
+        _say(f"WORSE in batch {batch_of[name]}: {verdicts[name].findings[0]}")
     _say(f"{len(worse)} of {len(programs)} programs are worse.")
     return 1 if worse else 0
 
@@ -130,29 +141,36 @@ def _record_release(record: Record, commit: str, programs: list[Program], option
     try:
         if missing:
             with _package(commit) as package:
-                _for_each(missing, record_one, package, options.jobs)
+                _for_each(in_batches(missing), record_one, package, options.jobs)
     finally:
         record.write(all_programs())
     _say(f"{record.release}: recorded {len(missing) - len(failed)} programs.")
     return not failed
 
 
-def _for_each(programs: list[Program], act: Callable[[Checker, Program], None], package: Path, jobs: int) -> None:
-    waiting = list(reversed(programs))
+def in_batches(programs: list[Program]) -> list[list[Program]]:
+    """Return the programs that share kernels.
 
-    def work() -> None:
+    Programs leave state behind. So neither timing nor the number of jobs may decide which ones a kernel has run.
+    """
+    size = min(_MOST_IN_BATCH, math.ceil(len(programs) / _FEWEST_BATCHES))
+    return [programs[start : start + size] for start in range(0, len(programs), size)]
+
+
+def _for_each(batches: list[list[Program]], act: Callable[[Checker, Program], None], package: Path, jobs: int) -> None:
+    has_ended = threading.Event()
+
+    def work(batch: list[Program]) -> None:
         # The clients of kernels use an event loop for each thread, and do not close it.
         with closing(ensure_event_loop()), closing(Checker(package)) as checker:
-            while True:
-                try:
-                    program = waiting.pop()
-                except IndexError:
+            for program in batch:
+                if has_ended.is_set():
                     return
                 act(checker, program)
 
     with ThreadPoolExecutor(jobs) as pool, ExitStack() as cleanup:
-        cleanup.callback(waiting.clear)  # Ends the workers after an error or an interrupt.
-        for future in [pool.submit(work) for _ in range(jobs)]:
+        cleanup.callback(has_ended.set)  # Ends the workers after an error or an interrupt.
+        for future in [pool.submit(work, batch) for batch in batches]:
             future.result()
 
 
@@ -182,6 +200,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME")
     parser.add_argument("--weekly", action="store_true", help="also check the weekly programs and crossings")
     parser.add_argument("--parallel", action="store_true", help="only the programs with a parallel cell")
+    parser.add_argument("--batch", type=int, help="check only this batch of the programs that share kernels")
     parser.add_argument("--release", action="append", choices=read_releases(), help="use only this record")
     parser.add_argument("--commit", help="run the package of this commit")
     parser.add_argument("--again", action="store_true", help="also record the programs that the record has")

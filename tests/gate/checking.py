@@ -108,11 +108,6 @@ class Checker:
         """Return what each cell of a program does."""
         return self._outcomes(program, Way.PRODUCT, [])
 
-    def renew(self) -> None:
-        """Give the next program new kernels."""
-        for kernel in self._kernels.values():
-            kernel.stop()
-
     def close(self) -> None:
         for kernel in self._kernels.values():
             kernel.close()

@@ -9,13 +9,14 @@ import hashlib
 import json
 import logging
 import os
+import pickle
 import random
 import re
 import sqlite3
 import sys
 import types
 import warnings
-from contextlib import closing
+from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -207,7 +208,22 @@ def _content(path: Path) -> str:
     if data.startswith(b"SQLite format"):
         with closing(sqlite3.connect(path)) as database:
             return _shortened(" ".join(database.iterdump()))
-    return repr(data) if len(data) < _LONGEST_TEXT else _digest(data)
+    if len(data) < _LONGEST_TEXT:
+        return repr(data)
+    if data.startswith(pickle.PROTO):
+        with suppress(Exception):  # A file that does not load has only its bytes.
+            return _digest_of_pickle(path)
+    return _digest(data)
+
+
+def _digest_of_pickle(path: Path) -> str:
+    """Return a digest of the value. The bytes also say which equal strings were one object.
+
+    That depends on earlier programs: if the first instance of a class was unpickled, all later ones use its keys.
+    """
+    import joblib  # Most programs must not find it imported.
+
+    return joblib.hash(joblib.load(path))[:12]
 
 
 def _shortened(text: str) -> str:

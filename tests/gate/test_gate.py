@@ -1,16 +1,20 @@
 """A first part of the gate, and that the gate can fail. `python -m tests.gate check` runs all of it."""
 
+import pickle
 import sys
 from argparse import Namespace
+from collections import defaultdict
 from contextlib import closing
 from dataclasses import replace
 from itertools import product
 
+import joblib
+import numpy as np
 import pytest
 from msgspec import structs
 
 from tests.gate import __main__ as command
-from tests.gate import crossings, loop_crossings
+from tests.gate import crossings, loop_crossings, probe
 from tests.gate.checking import Checker, all_programs
 from tests.gate.comparison import Facts, Outcome, findings_in
 from tests.gate.programs import parse
@@ -193,10 +197,51 @@ def test_a_wrong_value_fails_although_its_repetition_passes(fault, exit_code, tm
     monkeypatch.setattr(command, "Record", lambda _: record)
     monkeypatch.setattr(command, "_MOST_REPEATS", 1)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    options = Namespace(release=["earlier"], commit=None, jobs=1, verbose=False, weekly=False)
+    options = Namespace(release=["earlier"], commit=None, jobs=1, verbose=False, weekly=False, batch=None)
 
     assert command.check([steady, unsteady], options) == exit_code
     assert "UNSTEADY own/unsteady" in capsys.readouterr().out
+
+
+def files_with(model, folder, monkeypatch):
+    """Return the bytes of a saved model, and what the gate compares of them."""
+    monkeypatch.chdir(folder)
+    joblib.dump(model, "model.joblib")
+    return (folder / "model.joblib").read_bytes(), probe._files()
+
+
+@pytest.mark.parametrize(("weight", "is_equal"), [(1.0, True), (1.5, False)])
+def test_a_pickle_is_compared_by_its_value(weight, is_equal, tmp_path, monkeypatch):
+    key = "n_features_in_"
+    equal_key = pickle.loads(pickle.dumps(key))
+
+    first, first_seen = files_with([{key: np.ones(50)}, {key: 1}], tmp_path, monkeypatch)
+    second, second_seen = files_with([{key: np.full(50, weight)}, {equal_key: 1}], tmp_path, monkeypatch)
+
+    assert first != second
+    assert (first_seen == second_seen) is is_equal
+
+
+def test_a_damaged_pickle_is_compared_by_its_bytes(tmp_path, monkeypatch):
+    whole, seen = files_with(np.ones(100), tmp_path, monkeypatch)
+    contents = [seen["model.joblib"]]
+    for end in (-100, -200):
+        (tmp_path / "model.joblib").write_bytes(whole[:end])
+        contents.append(probe._files()["model.joblib"])
+
+    assert len(set(contents)) == 3
+
+
+@pytest.mark.parametrize("count", [1, 4, 200])
+@pytest.mark.parametrize("jobs", [1, 3, 8])
+def test_the_programs_that_share_kernels_do_not_depend_on_the_jobs(count, jobs):
+    batches = command.in_batches(PROGRAMS[:count])
+    shared = defaultdict(list)
+
+    command._for_each(batches, lambda checker, program: shared[checker].append(program), ROOT, jobs)
+
+    assert sorted(shared.values(), key=batches.index) == batches
+    assert [program for batch in batches for program in batch] == PROGRAMS[:count]
 
 
 @pytest.mark.slow
