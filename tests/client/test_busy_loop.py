@@ -151,16 +151,19 @@ def test_a_coroutine_that_is_cancelled_while_its_task_waits_for_its_turn_never_b
     assert_only_ran(cluster, marks, 0)
 
 
+@pytest.mark.slow
 def test_a_request_that_reaches_the_loop_after_its_timeout_does_not_start(cluster, marks, monkeypatch):
+    timeout_s = 5  # The first request must succeed, also on a busy machine.
+
     def args(number):
         if number == 1:  # The cluster's loop gets to this request after its timeout, but before the generator wakes.
             monkeypatch.setattr(Session, "accepts_runs", False)  # As when other messages wait.
             monkeypatch.setattr(Session, "is_direct", False)
-            cluster._loop.call_soon(time.sleep, 0.7)
+            cluster._loop.call_soon(time.sleep, timeout_s + 0.2)
             generator = asyncio.get_running_loop()
-            generator.call_soon(generator.call_soon, time.sleep, 1.5)
+            generator.call_soon(generator.call_soon, time.sleep, timeout_s + 1)
         return () if number < 2 else next(iter(()))
 
-    load = load_test(cluster, "mark", args=args, callers=1, seconds=60, timeout=0.5, warm_up=0)
+    load = load_test(cluster, "mark", args=args, callers=1, seconds=60, timeout=timeout_s, warm_up=0)
 
     assert (load.errors, len(marks)) == ({"timeout": 1}, 1)
