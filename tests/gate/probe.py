@@ -138,6 +138,7 @@ def _forget_settings() -> None:
     os.environ.clear()
     os.environ.update(_start["environment"])
     sys.path[:] = _start["path"]
+    warnings.resetwarnings()  # Python then forgets which warnings it has shown.
     warnings.filters[:] = _start["filters"]
     random.seed()
     if numpy := sys.modules.get("numpy.random"):

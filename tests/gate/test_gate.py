@@ -17,9 +17,10 @@ from tests.gate import __main__ as command
 from tests.gate import crossings, loop_crossings, probe
 from tests.gate.checking import Checker, all_programs
 from tests.gate.comparison import Facts, Outcome, findings_in
+from tests.gate.kernels import Kernel, Way
 from tests.gate.programs import parse
 from tests.gate.records import Reason, Record, read_reasons, read_releases
-from tests.gate.trials import Seen
+from tests.gate.trials import Seen, run_program
 from tests.support.environments import ROOT
 
 PROGRAMS = all_programs()
@@ -242,6 +243,16 @@ def test_the_programs_that_share_kernels_do_not_depend_on_the_jobs(count, jobs):
 
     assert sorted(shared.values(), key=batches.index) == batches
     assert [program for batch in batches for program in batch] == PROGRAMS[:count]
+
+
+@pytest.mark.slow
+def test_a_warning_of_an_earlier_program_is_shown_again():
+    [program] = parse("own", "#### exits\nimport sys\n--- py\nsys.exit(0)")
+
+    with closing(Kernel(Way.PLAIN, ROOT)) as kernel:
+        kinds = [run_program(program, kernel)[-1].message_kinds for _ in range(3)]
+
+    assert kinds == [{"UserWarning"}] * 3
 
 
 @pytest.mark.slow
