@@ -224,7 +224,10 @@ def _digest_of_pickle(path: Path) -> str:
     """
     import joblib  # Most programs must not find it imported.
 
-    return joblib.hash(joblib.load(path))[:12]
+    with path.open("rb") as file:
+        value = joblib.load(file)
+        appended = file.read()
+    return _digest(joblib.hash(value).encode() + appended)
 
 
 def _shortened(text: str) -> str:

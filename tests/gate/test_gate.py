@@ -223,6 +223,16 @@ def test_a_pickle_is_compared_by_its_value(weight, is_equal, tmp_path, monkeypat
     assert (first_seen == second_seen) is is_equal
 
 
+def test_a_pickle_that_is_appended_to_another_counts(tmp_path, monkeypatch):
+    whole, seen = files_with(np.ones(100), tmp_path, monkeypatch)
+    contents = [seen["model.joblib"]]
+    for appended in (1, 2):
+        (tmp_path / "model.joblib").write_bytes(whole + pickle.dumps(appended))
+        contents.append(probe._files()["model.joblib"])
+
+    assert len(set(contents)) == 3
+
+
 def test_a_damaged_pickle_is_compared_by_its_bytes(tmp_path, monkeypatch):
     whole, seen = files_with(np.ones(100), tmp_path, monkeypatch)
     contents = [seen["model.joblib"]]
