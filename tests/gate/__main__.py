@@ -35,7 +35,8 @@ _MOST_REPEATS = 10
 """With more failed programs than this, a busy machine is not the cause, and new kernels would take too long."""
 _MOST_IN_BATCH = 44
 """Each batch starts its own kernels, which takes as long as several programs."""
-_FEWEST_BATCHES = 3
+_BATCHES_OF_FEW = 3
+"""A few programs are divided into up to this many batches, so that they run in parallel too."""
 _printing = threading.Lock()
 
 
@@ -153,7 +154,7 @@ def in_batches(programs: list[Program]) -> list[list[Program]]:
 
     Programs leave state behind. So neither timing nor the number of jobs may decide which ones a kernel has run.
     """
-    size = min(_MOST_IN_BATCH, math.ceil(len(programs) / _FEWEST_BATCHES))
+    size = min(_MOST_IN_BATCH, math.ceil(len(programs) / _BATCHES_OF_FEW))
     return [programs[start : start + size] for start in range(0, len(programs), size)]
 
 
