@@ -393,11 +393,60 @@ def transit():
         )
 
 
+def load():
+    """Save a load test in which one request of each five fails, as JSON and as a pickle. From 1.5.0 on."""
+    import pickle
+
+    def refuse_each_fifth(number):
+        if number % 5 == 4:
+            raise ValueError("refused")
+        return number
+
+    with launched() as cluster:
+        result = mpreg_lab.load_test(
+            cluster, refuse_each_fifth, args=lambda number: (number,), callers=(1, 2), requests=10, warm_up=0
+        )
+    result.to_json("written/load.json")
+    Path("written/load.pickle").write_bytes(pickle.dumps(result))
+
+
+WITH_OPTIONS = """
+a = add(1, 2) @ "gpu" | retries(2, backoff=0.5, jitter=0.25, retry_on=ValueError) \
+    | timeout(30) | wait_for(5) | node("n")
+b = add(a, 3) | limit(2, limit_per_node=True, limit_key="db") | rate(600, rate_per=60, rate_key="api")
+c = add(b, 4) | cache(ttl=3600, files=["words.txt"]) | seed(7, seed_position=1)
+d = add(a, 5) | always_run() | after(c)
+e = [add(x, c) | on_error(-1, max_failures=1) for x in [1, "two"]]
+"""
+EXPORTED = {
+    "steps": WITH_OPTIONS,
+    "expression": 'a = add([1], [2]) | node("n")\nb = [add(x, 1) | retries(2) for x in a]\nc = add(b[0] * 2, 1)\n',
+    "statements": "rows = add([1], [2]) | retries(1)\nrows.append(3)\ntotal = add(sum(rows), 4)\n",
+}
+"""A script has `Step` objects for the first of these cells, notation for the second, and the text of the third."""
+
+
+def exports():
+    """Write workflows with every option as notation, and their runs as scripts. From 1.5.0 on."""
+    from mpreg_lab.workflow.notation import parse_workflow, to_notation
+
+    Path("words.txt").write_text("ash elm")
+    with LocalCluster({"n": ["gpu"]}, processes=True) as cluster:
+        cluster.register(add)
+        for name, cell in EXPORTED.items():
+            workflow = parse_workflow(cell, {}).workflow
+            Path(f"written/{name}.mpreg").write_text(to_notation(workflow))
+            cluster.run(workflow).to_python(f"written/{name}.py")
+    # It cannot run without a cached result.
+    only_cached = parse_workflow("a = add(1, 2) | cache(cache_only=True)", {}).workflow
+    Path("written/only_cached.mpreg").write_text(to_notation(only_cached))
+
+
 PARTS = {
     part.__name__: part
     for part in (
         *(values, errors, code, json, failure, cached, maps, ranges, applies, cached_map, loops, pickles),
-        *(iterations, logs, notices, transit),
+        *(iterations, logs, notices, transit, load, exports),
     )
 }
 

@@ -19,6 +19,7 @@ LOOPS_OF_RELEASES = [
     "1.3.0-loops",
     "1.4.0-loops",
     "1.5.0-loops",
+    "fa53dd61-loops",
 ]
 FIXTURE = "3793f42e-loops"
 HAS_THIS_PYTHON = PYTHON == "3.11"
@@ -228,7 +229,7 @@ def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_pa
                 assert [again[name] for name in again.record.steps] == results
 
 
-@pytest.mark.parametrize("release", ["ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+@pytest.mark.parametrize("release", ["ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"])
 def test_the_stored_iterations_of_a_release_are_shown_as_iterations(release, tmp_path):
     with LocalCluster(1, store=copy_of_store(f"{release}-iterations", tmp_path)) as cluster:
         whole, failed = cluster.runs[:]

@@ -12,20 +12,10 @@ from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, answers_in, fixture_of, run_in
 
 WAYS = ["processes", pytest.param("threads", marks=pytest.mark.weekly)]
-RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"]
-WITH_ITERATIONS = [
-    "1be54e67",
-    "format-2",
-    "ef127d35",
-    "format-3",
-    "1.0.0",
-    "1.1.0",
-    "1.2.0",
-    "1.3.0",
-    "format-4",
-    "1.4.0",
-    "1.5.0",
-]
+SINCE_1_1 = ["1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"]
+"""fa53dd61 is the commit of release 1.5.0. The fixtures named 1.5.0 are from one of its candidates."""
+RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", *SINCE_1_1]
+WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "format-4", *SINCE_1_1]
 """A fixture for each release and each format of cached iterations."""
 
 
@@ -45,7 +35,7 @@ def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("release", ["ef127d35", "e904599d", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+@pytest.mark.parametrize("release", ["ef127d35", "e904599d", *SINCE_1_1])
 def test_cached_results_are_hits_whether_credentials_have_counted_or_not(release, way, tmp_path):
     assert_hits("cached_credentials.py", release, way, tmp_path)
 
@@ -57,9 +47,7 @@ def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
 
 
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize(
-    "release", ["1be54e67", *mostly_weekly(["ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])]
-)
+@pytest.mark.parametrize("release", ["1be54e67", *mostly_weekly(["ef127d35", "1.0.0", *SINCE_1_1])])
 def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(release, way, tmp_path):
     # In 0.6.0, these repeat the random numbers of the first loop.
     wrong = ["second loop with its own generator", "second loop that draws"] if release == "1be54e67" else []
@@ -68,14 +56,12 @@ def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(rel
     assert_hits("cached_cells.py", release, way, tmp_path, wrong, doubtful)
 
 
-@pytest.mark.parametrize(
-    "release", mostly_weekly(["1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
-)
+@pytest.mark.parametrize("release", mostly_weekly(["1be54e67", "ef127d35", "1.0.0", *SINCE_1_1]))
 def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_path):
     assert_hits("cached_assignments.py", release, "processes", tmp_path)
 
 
-@pytest.mark.parametrize("release", ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0"])
+@pytest.mark.parametrize("release", ["1.0.0", *SINCE_1_1])
 def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tmp_path):
     assert_hits("cached_logs.py", release, "processes", tmp_path)
 
