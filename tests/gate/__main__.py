@@ -1,7 +1,7 @@
-"""The gate: runs ordinary programs in real kernels, and fails if one does worse than on a release.
+"""The gate: runs ordinary programs in real kernels, and fails if one does worse than on the last release.
 
     python -m tests.gate check [NAME...]     the programs of each commit. With --weekly, all
-    python -m tests.gate record [NAME...]    let each release run the programs that its record lacks
+    python -m tests.gate record [NAME...]    let the release run the programs that its record lacks
     python -m tests.gate show NAME...        print programs, with the numbers of their cells
 
 A NAME is a part of a program's name, such as `loops/` or `nested_grid`.
@@ -28,8 +28,9 @@ from jupyter_core.utils import ensure_event_loop
 from tests.gate.checking import Checker, Verdict, all_programs
 from tests.gate.comparison import faults_in
 from tests.gate.programs import Program
-from tests.gate.records import Record, read_reasons, read_releases
+from tests.gate.records import Record, read_failing, read_reasons
 from tests.support.environments import ROOT
+from tests.support.releases import last_release
 
 _MOST_REPEATS = 10
 """With more failed programs than this, a busy machine is not the cause, and new kernels would take too long."""
@@ -55,8 +56,9 @@ def main() -> int:
 
 
 def check(programs: list[Program], options: argparse.Namespace) -> int:
-    records = [Record(release) for release in options.release or read_releases()]
+    released = Record(last_release().version)
     reasons = read_reasons()
+    failing = read_failing()
     verdicts: dict[str, Verdict] = {}
     batches = in_batches(programs)
     batch_of = {program.name: number for number, batch in enumerate(batches, 1) for program in batch}
@@ -68,7 +70,8 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
 
     def check_one(checker: Checker, program: Program) -> None:
         started_s = time.monotonic()
-        verdict = verdicts[program.name] = checker.check(program, records, reasons, draws_all=options.weekly)
+        verdict = checker.check(program, released, reasons, failing=failing, draws_all=options.weekly)
+        verdicts[program.name] = verdict
         if options.verbose:
             _say(f"{time.monotonic() - started_s:5.1f} s  {program.name}")
         for finding in verdict.findings:
@@ -90,13 +93,9 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
         if 0 < len(failed) <= _MOST_REPEATS < len(programs):
             _say("Running the programs above again, each in new kernels.")
             _for_each([[program] for program in failed], check_alone, package, options.jobs)
-    if options.weekly and not (options.names or options.release or options.parallel or options.batch):
+    if options.weekly and not (options.names or options.parallel or options.batch):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
-            _say(f"No program needs this reason: {reason.reason}")
-    for name, verdict in sorted(verdicts.items()):
-        for reason in verdict.reasons:
-            if reason.released:
-                _say(f"KNOWN BREAK {name}: {reason.reason}")
+            _say(f"No program needs this reason: {reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
     for name in worse:
         _say(f"WORSE in batch {batch_of[name]}: {verdicts[name].findings[0]}")
@@ -105,23 +104,9 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
 
 
 def record(programs: list[Program], options: argparse.Namespace) -> int:
-    releases = read_releases()
-    has_failed = False
-    for release in options.release or releases:
-        has_failed |= not _record_release(Record(release), options.commit or releases[release], programs, options)
-    return 1 if has_failed else 0
-
-
-def show(programs: list[Program], options: argparse.Namespace) -> int:
-    for program in programs:
-        _say(f"#### {program.name}")
-        for number, code in enumerate([cell.code for cell in program.cells if cell.code is not None], 1):
-            _say(f"--- cell {number}\n{code.strip()}")
-    return 0
-
-
-def _record_release(record: Record, commit: str, programs: list[Program], options: argparse.Namespace) -> bool:
-    missing = [program for program in programs if options.again or record.facts_of(program) is None]
+    release = last_release()
+    released = Record(release.version)
+    missing = [program for program in programs if options.again or released.facts_of(program) is None]
     failed = []
 
     def record_one(checker: Checker, program: Program) -> None:
@@ -130,10 +115,10 @@ def _record_release(record: Record, commit: str, programs: list[Program], option
             failed.append(program)
             _say(f"Not recorded: {faults[0]}")
             return
-        record.add(program, [outcome.facts for outcome in outcomes])
+        released.add(program, [outcome.facts for outcome in outcomes])
         # A cell that fails by a mistake in the program would guard nothing.
         for number, outcome in enumerate(outcomes, 1):
-            place = f"{program.name}, cell {number}, on {record.release}"
+            place = f"{program.name}, cell {number}, on {release.version}"
             if outcome.seen.error:
                 _say(f"{place}: it raises {outcome.seen.error}: {outcome.seen.error_text[:200]!r}")
             for part, difference in outcome.differences.items() if options.verbose else ():
@@ -141,12 +126,20 @@ def _record_release(record: Record, commit: str, programs: list[Program], option
 
     try:
         if missing:
-            with _package(commit) as package:
+            with _package(release.commit) as package:
                 _for_each(in_batches(missing), record_one, package, options.jobs)
     finally:
-        record.write(all_programs())
-    _say(f"{record.release}: recorded {len(missing) - len(failed)} programs.")
-    return not failed
+        released.write(all_programs())
+    _say(f"{release.version}: recorded {len(missing) - len(failed)} programs.")
+    return 1 if failed else 0
+
+
+def show(programs: list[Program], options: argparse.Namespace) -> int:
+    for program in programs:
+        _say(f"#### {program.name}")
+        for number, code in enumerate([cell.code for cell in program.cells if cell.code is not None], 1):
+            _say(f"--- cell {number}\n{code.strip()}")
+    return 0
 
 
 def in_batches(programs: list[Program]) -> list[list[Program]]:
@@ -202,15 +195,14 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("--weekly", action="store_true", help="also check the weekly programs and crossings")
     parser.add_argument("--parallel", action="store_true", help="only the programs with a parallel cell")
     parser.add_argument("--batch", type=int, help="check only this batch of the programs that share kernels")
-    parser.add_argument("--release", action="append", choices=read_releases(), help="use only this record")
-    parser.add_argument("--commit", help="run the package of this commit")
+    parser.add_argument("--commit", help="check the package of this commit")
     parser.add_argument("--again", action="store_true", help="also record the programs that the record has")
     # Programs also wait, so there is one job more than processors.
     parser.add_argument("-j", "--jobs", type=int, default=min((os.cpu_count() or 1) + 1, 8))
     parser.add_argument("-v", "--verbose", action="store_true", help="also print times, or differences from Python")
     options = parser.parse_args()
-    if options.command == "record" and options.commit and len(options.release or ()) != 1:
-        parser.error("to record a commit, name its release with --release")
+    if options.command == "record" and options.commit:
+        parser.error("record runs the commit in releases.toml, so it takes no --commit")
     return options
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Iterable
+from collections.abc import Container
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from tests.gate.comparison import Facts, Finding, Outcome, faults_in, findings_in, outcomes_of
+from tests.gate.comparison import PYTHON, WHOLE, Finding, Outcome, differences_in, faults_in, findings_in, outcomes_of
 from tests.gate.crossings import crossings
 from tests.gate.kernels import Kernel, Way
 from tests.gate.loop_crossings import loop_crossings
@@ -16,7 +16,6 @@ from tests.gate.programs import Program, read_programs
 from tests.gate.records import Reason, Record
 from tests.gate.trials import Seen, run_program
 
-WHOLE = "whole"
 DRAWN = ("first/", "graph/")
 """The programs whose parallel cells also run with `--graph` in the check of each commit."""
 _PARALLEL = re.compile(r"^%%mpreg_parallel\b", re.MULTILINE)
@@ -51,39 +50,48 @@ class Checker:
 
     def __init__(self, package: Path) -> None:
         self._kernels = {way: Kernel(way, package) for way in Way}
-        splitter = package / "mpreg_lab" / "stages" / "splitter.py"
-        self._can_stay_whole = splitter.exists() and "IS_ENABLED" in splitter.read_text("utf-8")
 
     def check(
-        self, program: Program, records: Iterable[Record], reasons: list[Reason], *, draws_all: bool = False
+        self,
+        program: Program,
+        record: Record,
+        reasons: list[Reason],
+        *,
+        failing: Container[str] = (),
+        draws_all: bool = False,
     ) -> Verdict:
-        """Compare a program with the releases, and with itself without splitting and with `--graph`."""
+        """Compare a program with plain Python, the release, and itself without splitting and with `--graph`.
+
+        Args:
+            failing: The names of the programs that are known to differ from plain Python.
+        """
         plain_runs: list[list[Seen | None]] = []
         now = self._outcomes(program, Way.PRODUCT, plain_runs)
         findings = faults_in(program, now)
-        baselines: dict[str, list[Facts]] = {}
-        for record in records:
-            facts = record.facts_of(program)
-            if facts is None:
-                text = "it is new or was edited. Run: python -m tests.gate record"
-                findings.append(Finding(program.name, record.release, 1, "record", text))
-            else:
-                baselines[record.release] = facts
-        if self._can_stay_whole and any(outcome.seen.is_split for outcome in now):
+        released = record.facts_of(program)
+        if released is None:
+            text = "it is new or was edited. Run: python -m tests.gate record"
+            findings.append(Finding(program.name, record.release, 1, "record", text))
+        else:
+            findings += findings_in(program, now, record.release, released)
+        if any(outcome.seen.is_split for outcome in now):
             whole = self._outcomes(program, Way.WHOLE, plain_runs)
             findings += faults_in(program, whole)
-            baselines[WHOLE] = [outcome.facts for outcome in whole]
-        for baseline, facts in baselines.items():
-            findings += findings_in(program, now, baseline, facts)
+            findings += findings_in(program, now, WHOLE, [outcome.facts for outcome in whole])
+        differences = differences_in(program, now) if program.is_exact else []
+        if program.name not in failing:
+            findings += differences
+        elif differences:
+            # Splitting may be the known defect. The record of the release still keeps it from getting worse.
+            findings = [each for each in findings if (each.baseline, each.aspect) != (WHOLE, "result")]
+        else:
+            findings.append(Finding(program.name, PYTHON, 1, "failing", "it passes. Remove it from failing.toml"))
         verdict = Verdict()
         for finding in findings:
             excuses = [reason for reason in reasons if reason.excuses(finding)]
             verdict.reasons.update(excuses)
             if not excuses:
                 verdict.findings.append(finding)
-            elif not any(reason.is_justified(finding.aspect, baselines[finding.baseline]) for reason in excuses):
-                text = f"{finding.text}. Its reason does not count: {finding.baseline} was right (see reasons.toml)"
-                verdict.findings.append(replace(finding, text=text))
         if _PARALLEL.search(program.text) and (draws_all or program.name.startswith(DRAWN)):
             verdict.findings += self._changes_by_graph(program, now, plain_runs)  # No reason excuses these.
         return verdict

@@ -1,4 +1,4 @@
-"""Decides whether a program does worse than it did on a release, or with splitting turned off."""
+"""Decides whether a program does worse than plain Python, the last release, or itself without splitting."""
 
 from __future__ import annotations
 
@@ -16,6 +16,9 @@ from tests.gate.trials import FAILED_VIEW, Seen, words_of
 from tests.support.environments import ROOT
 
 ASPECTS = ("result", "parallel", "cache", "nbval", "messages")
+PYTHON = "plain Python"
+WHOLE = "whole"
+"""The baseline that is the same package without splitting."""
 _ITEM = re.compile(r"(?P<line>.*?)(?: \(\d+\))?\[\d+\]")
 
 
@@ -59,7 +62,7 @@ class Finding:
     """A change for the worse.
 
     Attributes:
-        baseline: A release, or `whole` for the same package without splitting.
+        baseline: The version of the release, `PYTHON` or `WHOLE`.
         cell: Its number, from 1.
         aspect: One of `ASPECTS`. Others cannot have a reason.
     """
@@ -100,8 +103,20 @@ def findings_in(program: Program, now: list[Outcome], baseline: str, then: list[
     return findings
 
 
+def differences_in(program: Program, now: list[Outcome]) -> list[Finding]:
+    """Return all differences from plain Python, and the errors of the cells that it does not run."""
+    cells = [cell for cell in program.cells if cell.code is not None]
+    findings = []
+    for number, (cell, outcome) in enumerate(zip(cells, now, strict=True), 1):
+        texts = [f"{part}: {difference}" for part, difference in outcome.differences.items()]
+        if cell.plain is None and outcome.seen.error:
+            texts.append(f"it raises {outcome.seen.error}: {outcome.seen.error_text[:300]}")
+        findings += [Finding(program.name, PYTHON, number, "result", text) for text in texts]
+    return findings
+
+
 def faults_in(program: Program, now: list[Outcome]) -> list[Finding]:
-    """Return what is wrong whatever the releases did."""
+    """Return what is wrong whatever the release did."""
     findings = []
     for number, outcome in enumerate(now, 1):
         seen = outcome.seen

@@ -1,6 +1,6 @@
 """Runs inside the kernels of the gate: describes their state, and clears it between programs.
 
-It also runs with the packages of earlier releases, so it uses only what 1.0.0 has.
+It also runs with the package of the last release, so it uses only what that has too.
 """
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ class Cell:
 
     Attributes:
         code: What runs with mpreg_lab. None: nothing.
-        plain: What plain Python runs in its place. None: nothing, so the cell is only compared with the releases.
+        plain: What plain Python runs in its place. None: nothing, so the cell is only compared with the release.
         is_repeat: Whether the gate has added it to see the hits of the cache.
     """
 
@@ -46,12 +46,14 @@ class Program:
         name: Such as `loops/nested_grid`, where `loops` is its file.
         is_alone: Whether it needs kernels of its own, because it changes something that stays.
         is_weekly: Whether the check of each commit leaves it out.
+        is_exact: Whether it must equal plain Python even where the release does not.
     """
 
     name: str
     cells: tuple[Cell, ...]
     is_alone: bool = False
     is_weekly: bool = False
+    is_exact: bool = False
 
     @property
     def text(self) -> str:
@@ -71,13 +73,15 @@ def parse(group: str, text: str) -> list[Program]:
     for section in sections:
         heading, _, body = section.partition("\n")
         name, *marks = heading.split()
-        if unknown := set(marks) - {"alone", "weekly"}:
-            raise ValueError(f"{group}/{name}: a program can be 'alone' or 'weekly', not {unknown.pop()!r}")
+        if unknown := set(marks) - {"alone", "weekly", "exact"}:
+            raise ValueError(f"{group}/{name}: a program can be 'alone', 'weekly' or 'exact', not {unknown.pop()!r}")
         first, *others = re.split(r"^---(?: (.*))?$\n?", body, flags=re.MULTILINE)
         cells = [plain_cell(preamble + first)]
         for kind, code in zip(others[::2], others[1::2], strict=True):
             cells.append(_cell(kind, code.rstrip() + "\n", f"{group}/{name}"))
-        programs.append(Program(f"{group}/{name}", with_repeats(cells), "alone" in marks, "weekly" in marks))
+        programs.append(
+            Program(f"{group}/{name}", with_repeats(cells), "alone" in marks, "weekly" in marks, "exact" in marks)
+        )
     return programs
 
 

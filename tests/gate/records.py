@@ -1,22 +1,21 @@
-"""The records of the releases, and the reasons for which a program may do worse than they say."""
+"""The record of the last release, and the accepted differences from it and from plain Python."""
 
 from __future__ import annotations
 
 import hashlib
-import tomllib
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 from pathlib import Path
 
 import msgspec
 
-from tests.gate.comparison import ASPECTS, Facts, Finding
+from tests.gate.comparison import ASPECTS, PYTHON, WHOLE, Facts, Finding
 from tests.gate.programs import Program
+from tests.support.releases import require_upgrade_step
 
 FOLDER = Path(__file__).parent / "records"
 REASONS = FOLDER / "reasons.toml"
-_LOSSES = ("result", "parallel", "cache")
-"""The aspects whose changes are always for the worse. A message or a saved view also changes with an improvement."""
+FAILING = FOLDER / "failing.toml"
 
 
 class Entry(msgspec.Struct):
@@ -35,38 +34,65 @@ class Reason(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """An accepted change for the worse.
 
     Attributes:
-        against: Releases, or `whole`.
         programs: Names, in which `*` stands for any text.
-        unseen: How the baseline could be wrong for such a program, although its record equals plain Python.
-        released: Why a break stays that the newest release has too. Each check lists these.
     """
 
-    reason: str
-    against: tuple[str, ...]
     aspects: tuple[str, ...]
     programs: tuple[str, ...]
-    unseen: str = ""
-    released: str = ""
 
     def __post_init__(self) -> None:
         if not set(self.aspects) <= set(ASPECTS):
             raise ValueError(f"the aspects are {', '.join(ASPECTS)}")
-        if self.released and list(read_releases())[-1] in self.against:
-            raise ValueError("a loss against the newest release is a new break, so it cannot be `released`")
-
-    def names(self, program: str) -> bool:
-        return any(fnmatchcase(program, pattern) for pattern in self.programs)
 
     def excuses(self, finding: Finding) -> bool:
-        return self.names(finding.program) and finding.baseline in self.against and finding.aspect in self.aspects
+        is_named = any(fnmatchcase(finding.program, pattern) for pattern in self.programs)
+        return is_named and finding.aspect in self.aspects
 
-    def is_justified(self, aspect: str, baseline: list[Facts]) -> bool:
-        """Whether it may accept a change. A loss requires a baseline that was wrong, or that could be."""
-        if aspect not in _LOSSES or self.released:
-            return True
-        was_wrong = any(cell.differs or cell.error == "AssertionError" for cell in baseline)
-        # A doubt may cost time, but not a right result.
-        return was_wrong or (bool(self.unseen) and aspect != "result")
+
+class Loss(Reason, frozen=True):
+    """A way in which programs do worse than on the last release.
+
+    Attributes:
+        gain: What users get in return.
+        upgrade: A quote from the step in the changelog that tells them what to do.
+    """
+
+    gain: str
+    upgrade: str
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if not self.gain.strip():
+            raise ValueError("`gain` must say what users gain. If they gain nothing, repair the package")
+        require_upgrade_step(self.upgrade)
+
+    def __str__(self) -> str:
+        return self.gain
+
+    def excuses(self, finding: Finding) -> bool:
+        return finding.baseline not in (WHOLE, PYTHON) and super().excuses(finding)
+
+
+class Splitting(Reason, frozen=True):
+    """A way in which programs do worse than with splitting turned off."""
+
+    reason: str
+
+    def __post_init__(self) -> None:
+        super().__post_init__()
+        if "result" in self.aspects:
+            raise ValueError("splitting must not change a result. Repair the package")
+
+    def __str__(self) -> str:
+        return self.reason
+
+    def excuses(self, finding: Finding) -> bool:
+        return finding.baseline == WHOLE and super().excuses(finding)
+
+
+class _Reasons(msgspec.Struct, forbid_unknown_fields=True):
+    loss: list[Loss] = []
+    splitting: list[Splitting] = []
 
 
 class Record:
@@ -100,13 +126,14 @@ class Record:
             (self._folder / f"{group}.jsonl").write_bytes(msgspec.json.Encoder().encode_lines(entries))
 
 
-def read_releases() -> dict[str, str]:
-    """Return the commit of each release, from the oldest to the newest."""
-    return tomllib.loads((FOLDER / "releases.toml").read_text("utf-8"))
-
-
 def read_reasons() -> list[Reason]:
-    return msgspec.convert(tomllib.loads(REASONS.read_text("utf-8")).get("accepted", []), list[Reason])
+    reasons = msgspec.toml.decode(REASONS.read_bytes(), type=_Reasons)
+    return [*reasons.loss, *reasons.splitting]
+
+
+def read_failing() -> dict[str, str]:
+    """Return the defect of each program that should equal plain Python, and does not yet."""
+    return msgspec.toml.decode(FAILING.read_bytes(), type=dict[str, str])
 
 
 def _digest(program: Program) -> str:

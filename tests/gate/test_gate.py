@@ -6,26 +6,28 @@ from argparse import Namespace
 from collections import defaultdict
 from contextlib import closing
 from dataclasses import replace
+from fnmatch import fnmatchcase
 from itertools import product
 
 import joblib
+import msgspec
 import numpy as np
 import pytest
-from msgspec import structs
 
 from tests.gate import __main__ as command
-from tests.gate import crossings, loop_crossings, probe
+from tests.gate import crossings, loop_crossings, probe, records
 from tests.gate.checking import Checker, all_programs
-from tests.gate.comparison import Facts, Outcome, findings_in
+from tests.gate.comparison import PYTHON, WHOLE, Facts, Finding, Outcome, findings_in
 from tests.gate.kernels import Kernel, Way
 from tests.gate.programs import parse
-from tests.gate.records import Reason, Record, read_reasons, read_releases
+from tests.gate.records import Loss, Record, Splitting, read_failing, read_reasons
 from tests.gate.trials import Seen, run_program
+from tests.support import releases
 from tests.support.environments import ROOT
 
 PROGRAMS = all_programs()
 FIRST = [program for program in PROGRAMS if program.name.startswith("first/")]
-RECORDS = [Record(release) for release in read_releases()]
+RECORD = Record(releases.last_release().version)
 LOOP = """
 #### loop
 import sys
@@ -39,6 +41,25 @@ for x in range(3):
 FORGET = (
     "get_ipython().events.register('post_run_cell', lambda _: __import__('mpreg_lab').find_cluster().clear_cache())"
 )
+CHANGELOG = """
+## Unreleased
+### Other changes
+- Loops are much faster.
+### Upgrading from {0}
+- Add `--always` to keep
+  the steps of a cell.
+## {0}
+### Upgrading from an earlier release
+- Upgrade clients and nodes together.
+"""
+LOSS = {"aspects": ["cache"], "programs": ["own/*"], "gain": "It is faster.", "upgrade": "to keep the steps"}
+
+
+@pytest.fixture
+def changelog(tmp_path, monkeypatch):
+    path = tmp_path / "CHANGELOG.md"
+    path.write_text(CHANGELOG.format(RECORD.release), encoding="utf-8")
+    monkeypatch.setattr(releases, "CHANGELOG", path)
 
 
 @pytest.fixture(scope="module")
@@ -48,15 +69,15 @@ def checker():
 
 
 @pytest.mark.parametrize("program", FIRST, ids=lambda program: program.name)
-def test_a_program_is_no_worse_than_on_the_releases(program, checker):
-    verdict = checker.check(program, RECORDS, read_reasons())
+def test_a_program_is_no_worse_than_on_the_release(program, checker):
+    verdict = checker.check(program, RECORD, read_reasons(), failing=read_failing())
 
     if verdict.findings:
         pytest.fail("\n".join(map(str, verdict.findings)), pytrace=False)
 
 
-def test_each_release_has_recorded_each_program():
-    missing = {program.name for program in PROGRAMS for record in RECORDS if record.facts_of(program) is None}
+def test_the_release_has_recorded_each_program():
+    missing = {program.name for program in PROGRAMS if RECORD.facts_of(program) is None}
 
     assert not missing, "Run: python -m tests.gate record"
 
@@ -65,11 +86,18 @@ def test_programs_have_different_names():
     assert len({program.name for program in PROGRAMS}) == len(PROGRAMS)
 
 
-def test_each_reason_names_programs_and_releases_that_exist():
+def test_only_the_last_release_has_a_record():
+    assert [path.name for path in records.FOLDER.iterdir() if path.is_dir()] == [RECORD.release]
+
+
+def test_each_reason_names_programs_that_exist():
     for reason in read_reasons():
-        assert set(reason.against) <= {*read_releases(), "whole"}
         for pattern in reason.programs:
-            assert any(Reason("", (), (), (pattern,)).names(program.name) for program in PROGRAMS), pattern
+            assert any(fnmatchcase(program.name, pattern) for program in PROGRAMS), pattern
+
+
+def test_each_failing_program_must_equal_python_once_it_is_repaired():
+    assert read_failing().keys() <= {program.name for program in PROGRAMS if program.is_exact}
 
 
 def test_the_crossings_have_each_pair():
@@ -120,16 +148,45 @@ def test_only_equal_steps_can_exchange_a_hit(then, keys, aspects):
     assert [finding.aspect for finding in findings_in(program, [now], "earlier", [Facts(hits=then)])] == aspects
 
 
-def test_a_worse_result_needs_a_baseline_that_was_wrong():
-    reason = Reason("it is better so", ("earlier",), ("result",), ("own/*",), unseen="a call may draw")
+@pytest.mark.usefixtures("changelog")
+@pytest.mark.parametrize(
+    ("change", "error"),
+    [
+        ({"gain": " "}, "what users gain"),
+        ({"upgrade": None}, "missing required field `upgrade`"),
+        ({"upgrade": "steps"}, "at least 3 words"),
+        ({"upgrade": "Loops are much faster"}, "has no step"),
+        ({"upgrade": "Upgrade clients and nodes together"}, "has no step"),
+        ({"aspects": ["speed"]}, "the aspects are"),
+        ({"against": ["whole"]}, "unknown field `against`"),
+    ],
+)
+def test_a_loss_needs_a_gain_and_an_upgrade_step_of_the_next_release(change, error):
+    entry = {key: value for key, value in (LOSS | change).items() if value is not None}
 
-    assert not reason.is_justified("result", [Facts()])
-    assert reason.is_justified("result", [Facts(), Facts(differs=["variable total"])])
+    with pytest.raises(msgspec.ValidationError, match=error):
+        msgspec.convert(entry, Loss)
 
 
-def test_a_new_break_cannot_be_accepted_as_released():
-    with pytest.raises(ValueError, match="newest release"):
-        Reason("it is slower", tuple(read_releases()), ("cache",), ("own/*",), released="it is hard to repair")
+@pytest.mark.usefixtures("changelog")
+def test_a_reason_excuses_only_its_own_baseline(tmp_path, monkeypatch):
+    path = tmp_path / "reasons.toml"
+    lines = [f"{key} = {value!r}" for key, value in LOSS.items()]
+    path.write_text("\n".join(["[[loss]]", *lines, "[[splitting]]", *lines[:2], "reason = 'It runs twice.'"]))
+    monkeypatch.setattr(records, "REASONS", path)
+    findings = [Finding("own/loop", baseline, 1, "cache", "") for baseline in (RECORD.release, WHOLE, PYTHON)]
+
+    loss, splitting = read_reasons()
+
+    assert [loss.excuses(finding) for finding in findings] == [True, False, False]
+    assert [splitting.excuses(finding) for finding in findings] == [False, True, False]
+    assert not loss.excuses(replace(findings[0], program="other/loop"))
+    assert not loss.excuses(replace(findings[0], aspect="result"))
+
+
+def test_no_reason_lets_splitting_change_a_result():
+    with pytest.raises(ValueError, match="must not change a result"):
+        Splitting(("result",), ("own/*",), "Python promises no order.")
 
 
 def with_change(program, code):
@@ -163,28 +220,59 @@ def loop_and_facts(checker):
         ("def square(x): display('note'); return x * x", "nbval", "Unexpected output fields"),
     ],
 )
-def test_a_change_for_the_worse_fails_unless_it_has_a_reason(change, aspect, text, checker, loop_and_facts):
+def test_a_change_for_the_worse_fails(change, aspect, text, checker, loop_and_facts):
     program, facts = loop_and_facts
     changed = replace(with_change(program, change), is_alone=change == FORGET)
 
-    findings = checker.check(changed, [record_of(changed, facts)], []).findings
+    findings = checker.check(changed, record_of(changed, facts), []).findings
 
     finding = next(each for each in findings if (each.baseline, each.aspect) == ("earlier", aspect))
     assert text in finding.text
-    assert Reason("it is better so", ("earlier",), (aspect,), ("own/*",)).excuses(finding)
-    assert not Reason("it is better so", ("1.0.0",), (aspect,), ("own/*",)).excuses(finding)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("unseen", "is_accepted"), [("", False), ("the calls may race", True)])
-def test_a_reason_for_a_loss_must_say_how_a_right_release_could_be_wrong(unseen, is_accepted, checker, loop_and_facts):
+@pytest.mark.usefixtures("changelog")
+@pytest.mark.parametrize(("aspect", "left"), [("parallel", set()), ("cache", {"parallel"})])
+def test_an_accepted_loss_passes(aspect, left, checker, loop_and_facts):
     program, facts = loop_and_facts
-    wider = [structs.replace(cell, width=2 * cell.width) for cell in facts]
-    reason = Reason("as in 1.0.0", ("earlier",), ("parallel",), ("own/*",), unseen=unseen)
+    wider = [msgspec.structs.replace(cell, width=2 * cell.width) for cell in facts]
+    loss = msgspec.convert(LOSS | {"aspects": [aspect]}, Loss)
 
-    findings = checker.check(program, [record_of(program, wider)], [reason]).findings
+    findings = checker.check(program, record_of(program, wider), [loss]).findings
 
-    assert {finding.aspect for finding in findings} == (set() if is_accepted else {"parallel"})
+    assert {finding.aspect for finding in findings} == left
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("mark", "change", "is_listed", "expected"),
+    [
+        ("", "total = 2", False, []),
+        ("exact", "", False, []),
+        ("exact", "total = 2", False, [(PYTHON, "result")]),
+        ("exact", "total = 2", True, []),
+        ("exact", "total = count = 2", True, [("earlier", "result")]),
+        ("exact", "", True, [(PYTHON, "failing")]),
+    ],
+)
+def test_an_exact_program_equals_python_unless_it_is_listed_as_failing(mark, change, is_listed, expected, checker):
+    [program] = parse("own", f"#### total {mark}\ntotal = count = 1\n")
+    changed = with_change(program, change)
+    record = record_of(changed, [Facts(differs=["variable total"])])
+
+    findings = checker.check(changed, record, [], failing=[program.name] if is_listed else []).findings
+
+    assert [(finding.baseline, finding.aspect) for finding in findings] == expected
+
+
+@pytest.mark.slow
+def test_an_exact_program_fails_for_an_assertion_that_the_release_has_failed_too(checker):
+    [program] = parse("own", "#### asserts exact\ntotal = 1\n--- api\nassert total == 2")
+    record = record_of(program, [Facts(), Facts(error="AssertionError")])
+
+    findings = checker.check(program, record, []).findings
+
+    assert [(finding.baseline, finding.cell, finding.aspect) for finding in findings] == [(PYTHON, 2, "result")]
 
 
 @pytest.mark.weekly
@@ -198,7 +286,7 @@ def test_a_wrong_value_fails_although_its_repetition_passes(fault, exit_code, tm
     monkeypatch.setattr(command, "Record", lambda _: record)
     monkeypatch.setattr(command, "_MOST_REPEATS", 1)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    options = Namespace(release=["earlier"], commit=None, jobs=1, verbose=False, weekly=False, batch=None)
+    options = Namespace(commit=None, jobs=1, verbose=False, weekly=False, batch=None)
 
     assert command.check([steady, unsteady], options) == exit_code
     assert "UNSTEADY own/unsteady" in capsys.readouterr().out
@@ -269,4 +357,6 @@ def test_a_warning_of_an_earlier_program_is_shown_again():
 def test_a_view_that_falls_back_to_text_fails(checker):
     [program] = parse("own", "#### view\nimport sys\n--- api\nprint('The view of this run failed', file=sys.stderr)")
 
-    assert [finding.aspect for finding in checker.check(program, [], []).findings] == ["view"]
+    record = record_of(program, [Facts(), Facts(messages=["message"])])
+
+    assert [finding.aspect for finding in checker.check(program, record, []).findings] == ["view"]

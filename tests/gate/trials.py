@@ -161,7 +161,7 @@ def _depends_on_time(output: Output) -> bool:
 
 
 def _as_under_nbval(output: Output) -> Output:
-    """Return a highlighted warning as the print that it is under nbval, and was in earlier releases."""
+    """Return a highlighted warning as the print that it is under nbval."""
     data = output.get("data", {})
     if not data.get("text/html", "").startswith('<div class="mpreg-warning'):
         return output
