@@ -1,9 +1,8 @@
 """Write a snapshot of the public interface: `python scripts/api_snapshot.py tests/compatibility/api/VERSION.json`.
 
 The public interface is what `__all__` and support/public.py list, the fixtures of the pytest plugin, the magics, the
-options of steps and the command line. Each release adds a snapshot, and tests/compatibility/test_api.py compares the
-code with all of them. A snapshot also has the names of the plumbing of public classes, because programs can use any
-member without an underscore.
+options of steps and the command line. Each release replaces the snapshot, and tests/compatibility/test_api.py compares
+the code with it.
 """
 
 from __future__ import annotations
@@ -13,11 +12,10 @@ import dis
 import enum
 import inspect
 import json
-import pkgutil
 import re
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any
 
 from mpreg_lab.support.public import MEMBERS, MODULES, public_members
@@ -33,9 +31,7 @@ _RETURNED = (
 )
 """Classes whose instances programs receive, but do not create."""
 _NOT_CREATED = tuple(f"mpreg_lab.{name}" for name in ("CallFuture", "CallOptions", "MapResults", "OpenRun", "Run"))
-"""The same, except that snapshots up to 0.3.0 may have their parameters."""
-_PLUMBING = "plumbing"
-"""The kind of a member of which only the name is compared."""
+"""The same, for classes that `mpreg_lab` exports."""
 _COMPUTED = "..."
 """Stands for a default that is not a constant."""
 _SPECIAL_METHODS = frozenset(
@@ -63,9 +59,11 @@ def write(snapshot: Snapshot, file: Path) -> None:
 
 def listed_names() -> set[str]:
     """Return the full names of the public modules, classes, functions, constants and fixtures."""
-    names = {f"{module}.{name}" for module in ("mpreg_lab", "mpreg_lab.testing") for name in _find(module).__all__}
+    names = {
+        f"{module}.{name}" for module in ("mpreg_lab", "mpreg_lab.testing") for name in resolve_name(module).__all__
+    }
     names |= {f"mpreg_lab.{module}.{name}" for module, listed in MODULES.items() for name in listed.split()}
-    plugin = Path(inspect.getfile(_find("mpreg_lab.testing.plugin"))).read_text(encoding="utf-8")
+    plugin = Path(inspect.getfile(resolve_name("mpreg_lab.testing.plugin"))).read_text(encoding="utf-8")
     return names | {f"mpreg_lab.testing.plugin.{name}" for name in re.findall(r"@pytest.fixture.*\ndef (\w+)", plugin)}
 
 
@@ -74,10 +72,10 @@ def listed_api() -> Snapshot:
     snapshot: Snapshot = {}
     unlisted = _unlisted_classes()
     for name in listed_names() | unlisted:
-        value = _find(name)
+        value = resolve_name(name)
         members = public_members(value) | _SPECIAL_METHODS if inspect.isclass(value) else set()
         kept = {name, *(f"{name}.{member}" for member in members)}
-        snapshot |= {key: entry if key in kept else {"kind": _PLUMBING} for key, entry in describe(name, value).items()}
+        snapshot |= {key: entry for key, entry in describe(name, value).items() if key in kept}
         if name in _NOT_CREATED or name in unlisted:
             snapshot[name].pop("parameters", None)
     return snapshot
@@ -85,14 +83,8 @@ def listed_api() -> Snapshot:
 
 def _unlisted_classes() -> set[str]:
     """Return the classes with public members that programs reach only through other objects."""
-    listed = {base for value in map(_find, listed_names()) if inspect.isclass(value) for base in value.__mro__}
-    return {f"mpreg_lab.{path}" for path in MEMBERS if _find(f"mpreg_lab.{path}") not in listed}
-
-
-def _find(name: str) -> Any:
-    with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # Deprecated names still count.
-        return pkgutil.resolve_name(name)
+    listed = {base for value in map(resolve_name, listed_names()) if inspect.isclass(value) for base in value.__mro__}
+    return {f"mpreg_lab.{path}" for path in MEMBERS if resolve_name(f"mpreg_lab.{path}") not in listed}
 
 
 def python_api(names: Iterable[str]) -> Snapshot:
@@ -100,7 +92,7 @@ def python_api(names: Iterable[str]) -> Snapshot:
     snapshot: Snapshot = {}
     for name in names:
         try:
-            value = _find(name)
+            value = resolve_name(name)
         except (ImportError, AttributeError):
             continue
         snapshot |= describe(name, value)
@@ -293,8 +285,6 @@ _WIDER_COUNTS = {"1": "1?+*", "?": "?*", "+": "+*", "*": "*"}
 
 
 def _changes(old: Entry, new: Entry) -> Iterator[str]:
-    if old["kind"] == _PLUMBING:
-        return
     if old["kind"] != new["kind"]:
         yield f"was {old['kind']}, is {new['kind']}"
         return

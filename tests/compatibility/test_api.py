@@ -1,4 +1,4 @@
-"""Programs keep working: the code offers all that each release offered. scripts/api_snapshot.py makes the snapshots."""
+"""The code offers what the last release offered. scripts/api_snapshot.py makes the snapshot."""
 
 import json
 from pathlib import Path
@@ -6,42 +6,15 @@ from pathlib import Path
 import pytest
 
 from scripts.api_snapshot import breaks, current, describe, describe_command
-
-RELEASES = sorted((Path(__file__).parent / "api").glob("*.json"))
-
-STILL_WORKS = {
-    "3e3ff67": [
-        # Another way to write the same default.
-        "%mpreg add argument 2: the default was (), is None",
-        "%mpreg export argument 2: the default was None, is '-1'",
-        "%mpreg rerun argument 1: the default was None, is '-1'",
-        "%mpreg run argument 1: the default was None, is '-1'",
-        "%mpreg wait argument 1: the default was None, is '-1'",
-        # The two releases show different examples. Both examples exist.
-        "mpreg-lab demo argument 1: the default was 'data-pipeline', is 'bootstrap'",
-        # They are taken from **kwargs, because functions may have arguments of these names. See test_deprecated.py.
-        "mpreg_lab.Client.submit: workflow cannot be passed by name",
-        "mpreg_lab.Client.submit: timeout cannot be passed by name",
-        "mpreg_lab.LocalCluster.submit: workflow cannot be passed by name",
-        "mpreg_lab.LocalCluster.submit: timeout cannot be passed by name",
-        "mpreg_lab.DaskCluster.submit: workflow cannot be passed by name",
-        "mpreg_lab.DaskCluster.submit: timeout cannot be passed by name",
-    ],
-    "ede5bb9": [
-        "mpreg_lab.DaskCluster.submit: workflow cannot be passed by name",
-        "mpreg_lab.DaskCluster.submit: timeout cannot be passed by name",
-    ],
-}
-"""Differences from a release that break no program, with the reason."""
+from tests.compatibility.declared import assert_declared
+from tests.support.releases import last_release
 
 
-@pytest.mark.parametrize("file", RELEASES, ids=lambda file: file.stem)
-def test_the_code_offers_all_that_a_release_offered(file: Path):
+def test_the_code_offers_what_the_last_release_offered():
+    file = Path(__file__).parent / "api" / f"{last_release().version}.json"
     released = json.loads(file.read_text(encoding="utf-8"))
 
-    found = [each for each in breaks(released, current(released)) if each not in STILL_WORKS.get(file.stem, ())]
-
-    assert not found, "Keep these, as deprecated aliases if they have moved:\n" + "\n".join(found)
+    assert_declared("api", breaks(released, current(released)))
 
 
 def test_a_name_that_is_gone_is_reported():

@@ -11,8 +11,11 @@ import pytest
 from mpreg_lab.protocol.messages import Message
 from mpreg_lab.protocol.version import PROTOCOL
 from scripts.protocol_snapshot import Snapshot, breaks, describe
+from tests.compatibility.declared import assert_declared
 
 FOLDER = Path(__file__).parent / "protocol"
+RELEASED = min(int(file.stem) for file in FOLDER.glob("[0-9]*.json"))
+"""The protocol of the last release. A release deletes the snapshots of earlier protocols."""
 OF_CLIENTS = (
     *("<submit>", "<update>", "<done>", "<attach>", "<attached>", "<cancel>", "<fetch>", "<fetched>", "<forget>"),
     *("<describe>", "<described>", "<watch>", "<watched>", "<meet>", "<clear-cache>", "<ok>", "<refused>"),
@@ -33,11 +36,10 @@ def test_the_messages_are_compatible_with_the_snapshot_of_their_protocol():
     )
 
 
-@pytest.mark.parametrize("protocol", range(2, PROTOCOL))
-def test_json_clients_of_earlier_protocols_find_all_their_fields(protocol: int):
-    found = breaks(snapshot(protocol), describe(Message), allows_new_cases=True)
+def test_json_clients_of_the_last_release_find_their_fields():
+    found = breaks(snapshot(RELEASED), describe(Message), allows_new_cases=True)
 
-    assert [change for change in found if change.startswith(OF_CLIENTS)] == []
+    assert_declared("messages", [change for change in found if change.startswith(OF_CLIENTS)])
 
 
 def messages(*fields: Any, array_like: bool = False, more: Any = None) -> Snapshot:

@@ -49,18 +49,15 @@ def test_a_new_member_is_noticed_and_not_public(monkeypatch):
     monkeypatch.setattr(SavedRun, "brand_new", lambda self: None, raising=False)
 
     assert undecided(Run) == {"brand_new"}
-    assert listed_api()["mpreg_lab.Run.brand_new"] == {"kind": "plumbing"}
+    assert "mpreg_lab.Run.brand_new" not in listed_api()
 
 
-@pytest.mark.parametrize(
-    ("kind", "member"), [("RunRecord", "add_fault"), ("client.runs.saved_run.OtherRun", "on_change")]
-)
-def test_a_snapshot_notices_the_loss_of_plumbing_and_of_a_member_of_an_unlisted_class(monkeypatch, kind, member):
+def test_a_snapshot_notices_the_loss_of_a_member_of_an_unlisted_class(monkeypatch):
     snapshot = listed_api()
 
-    monkeypatch.delattr(pkgutil.resolve_name(f"mpreg_lab.{kind}"), member)
+    monkeypatch.delattr(OtherRun, "on_change")
 
-    assert breaks(snapshot, current(snapshot)) == [f"mpreg_lab.{kind}.{member}: is gone"]
+    assert breaks(snapshot, current(snapshot)) == ["mpreg_lab.client.runs.saved_run.OtherRun.on_change: is gone"]
 
 
 def test_each_listed_member_exists():
@@ -111,7 +108,7 @@ def test_a_new_snapshot_has_only_listed_names_and_holds():
         "mpreg_lab.Run.__getitem__",
         "| retry",
     } <= snapshot.keys()
-    assert snapshot["mpreg_lab.OpenRun.tick"] == snapshot["mpreg_lab.Client.submitter"] == {"kind": "plumbing"}
+    assert not {"mpreg_lab.OpenRun.tick", "mpreg_lab.Client.submitter"} & snapshot.keys()
     assert "mpreg_lab.errors.require" not in snapshot
     assert "parameters" not in snapshot["mpreg_lab.OpenRun"]
     assert breaks(snapshot, current(snapshot)) == []
