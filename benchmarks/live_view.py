@@ -1,6 +1,6 @@
 """Measures how busy Chromium is while it displays a run of 1,000 steps that is updated ten times a second.
 
-    python benchmarks/live_view.py            folded, which is the default, and unfolded; takes about 20 s
+    python -m benchmarks.live_view    folded, which is the default, and unfolded; takes about 20 s
 
 Needs Debian's chromium. The page contains only the widget, without JupyterLab and a kernel. `busy` is the share of time
 in which the main thread of the page was working, `frame` the time between two frames (17 ms at 60 frames per second),
@@ -19,9 +19,9 @@ from playwright.sync_api import Browser, Page, sync_playwright
 from mpreg_lab import RunRecord
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.workflow.events import Event, Finished, Opened, Queued, Started, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import StepPlan
+from tests.support.events import Event, Finished, Opened, Queued, Started, happen, record_of
 
 STEPS = 998
 AT_ONCE = 16

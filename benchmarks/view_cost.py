@@ -4,7 +4,7 @@
     python benchmarks/view_cost.py 1000 0.02 1     steps, seconds per step, rounds
 
 The cell without a view has `%mpreg config view none`. Times are medians, and include the output for saved notebooks.
-`kernel` is the processor time of the kernel. `live_view.py` measures the load on the browser.
+`kernel` is the processor time of the kernel. `benchmarks.live_view` measures the load on the browser.
 """
 
 from __future__ import annotations

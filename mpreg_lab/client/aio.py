@@ -7,7 +7,7 @@ import contextlib
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import Future
 from functools import partial
-from types import MappingProxyType, SimpleNamespace
+from types import MappingProxyType
 from typing import Any, Protocol, Self
 from weakref import WeakSet
 
@@ -42,7 +42,7 @@ from mpreg_lab.protocol.messages import (
     VersionsListed,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.support.deprecation import user_line, warn_deprecated
+from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.support.loop_thread import spawn_on
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
@@ -127,7 +127,6 @@ class AsyncClient:
         share_values: bool = False,
         workers: WorkerThreads | None = None,
         functions: LocalFunctions | None = None,
-        way: Any = None,
     ) -> AsyncClient:
         """Return a client that uses an open connection. Must be called on the event loop of the connection.
 
@@ -136,12 +135,7 @@ class AsyncClient:
             share_values: Whether arguments and results are passed as they are, instead of copied.
             workers: The threads of the node, if it is in this process.
             functions: The functions of the cluster, which are refreshed before each submission, including reruns.
-            way: Deprecated: use `dialer`. The method `reconnect` of a way is called `again`.
         """
-        if way is not None or (dialer is not None and not hasattr(dialer, "reconnect")):
-            warn_deprecated("AsyncClient.over(way=...)", instead="dialer=..., with a method `reconnect` for `again`,")
-            way = dialer if way is None else way
-            dialer = SimpleNamespace(dial=way.dial, reconnect=way.again, ended=way.ended)
         client = cls("")
         client._share_values = share_values
         client._functions = functions
@@ -487,12 +481,6 @@ class AsyncClient:
             self.runs.add(run)
         return run
 
-    async def again(self, run: Run, keep: tuple[StepName, ...], timeout: float | None) -> Run:
-        """Deprecated: use `Run.rerun_async`."""
-        warn_deprecated("AsyncClient.again", instead="run.rerun_async(from_step=...)")
-        plan, results = with_saved_results(_keeping(run.plan, run, keep))
-        return await self.rerun(plan, timeout, results)
-
     async def check_accepted(self, run: Run) -> None:
         """Raise the exception of a run that has just been submitted, if the entry node has refused it."""
         try:
@@ -522,8 +510,6 @@ class AsyncClient:
         lazy: bool = False,
         results: Results = MappingProxyType({}),
         objects: Mapping[FunctionName, Callable[..., Any]] = MappingProxyType({}),
-        source: Run | None = None,
-        keep: tuple[StepName, ...] = (),
     ) -> Run:
         """Submit a validated workflow over the open connection. Must be called on the client's loop, unless `soon`.
 
@@ -532,13 +518,9 @@ class AsyncClient:
             started, context, waits, listed, lazy: See `begin`. Without `started`, the run is not added to `runs`.
             results: See `rerun`.
             objects: Functions that are sent with the steps that call them.
-            source, keep: Deprecated: use `Run.rerun_async`. An earlier run, and its steps whose results are reused.
         """
         if started is None:
             started, listed = [], False
-        if source is not None:
-            warn_deprecated("AsyncClient.start(source=..., keep=...)", instead="source.rerun_async(from_step=...)")
-            plan, results = with_saved_results(_keeping(plan, source, keep))
         peer = self._session.peer
         if peer is None:  # Another thread has closed the connection.
             raise ConnectionLostError("the connection to the cluster has ended")
@@ -839,10 +821,6 @@ def _unused_name(plan: Plan, name: str) -> StepName:
     while name in plan.keys:
         name = f"*{name}"
     return StepName(name)
-
-
-def _keeping(plan: Plan, source: Run, keep: Iterable[StepName]) -> Plan:
-    return msgspec.structs.replace(plan, earlier={step: (source, step) for step in keep})
 
 
 def _reused_cache_keys(plan: Plan) -> dict[StepName, str]:

@@ -10,7 +10,6 @@ from typing import Any, Literal, Never, ParamSpec, Self, TypeVar, Unpack, overlo
 
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings import unfinished_imports
-from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Fallback
 from mpreg_lab.workflow.model import GrowingWorkflow, Keep, Step, Workflow
@@ -141,10 +140,7 @@ class Verbs(Executor, ABC):
         """
         self._check_running()
         if work is None:
-            if "workflow" not in kwargs:
-                raise TypeError("submit() needs a workflow or a function as its first argument")
-            warn_deprecated("submit(workflow=...)", instead="submit(workflow), without the keyword,")
-            work = kwargs.pop("workflow")
+            raise TypeError("submit() needs a workflow or a function as its first argument, without a keyword")
         if isinstance(work, Workflow):
             return self._submit_workflow(work, *args, **kwargs)
         self.submitter.check_accepts_calls()

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import force_setattr
 
 from mpreg_lab.errors import ProtocolError, RemoteError, UnserialisableResultError
-from mpreg_lab.types import Frame, RunId, StepName
+from mpreg_lab.types import Frame
 from mpreg_lab.values.payload import CannotTravelError, Payload, message_of, notes_of
 from mpreg_lab.values.shared_memory import pieces
 from mpreg_lab.workflow.model import Ref
@@ -104,7 +104,7 @@ def decode(frame: Frame | memoryview | Truncated, outside: Mapping[int, memoryvi
     """
     try:
         if isinstance(frame, str):
-            return _with_rerun(_with_arguments(_json_decoder.decode(frame)), frame)
+            return _with_arguments(_json_decoder.decode(frame))
         reader = _readers.pop() if _readers else _Reader()
         try:
             return reader.message(frame, outside)
@@ -414,24 +414,6 @@ def _with_arguments(message: Message) -> Message:
         for chain in message.chains:
             for call in chain.calls:
                 force_setattr(call, "arguments", _arguments(call.arguments))
-    return message
-
-
-class _Rerun(msgspec.Struct):
-    run: RunId
-    steps: tuple[StepName, ...]
-
-
-class _OnlyRerun(msgspec.Struct):
-    rerun: _Rerun | None = None
-
-
-def _with_rerun(message: Message, frame: str) -> Message:
-    """Convert `rerun`, which protocol 1 has instead of `earlier`."""
-    if type(message) is Submit and '"rerun"' in frame:
-        rerun = msgspec.json.decode(frame, type=_OnlyRerun).rerun
-        if rerun is not None:
-            force_setattr(message, "earlier", {rerun.run: {step: step for step in rerun.steps}} | message.earlier)
     return message
 
 

@@ -1,12 +1,10 @@
-"""Warnings that point at the line of the caller, above all those about deprecated names."""
+"""Warnings that point at the line of the user, also if they arise later or on another thread."""
 
 from __future__ import annotations
 
 import sys
 import warnings
-from collections.abc import Callable, Iterable
 from contextvars import ContextVar
-from importlib import import_module
 from types import FrameType
 from typing import Any, NamedTuple
 
@@ -48,15 +46,10 @@ def user_line(frame: FrameType | None = None) -> UserLine:
     return started_at.get() or UserLine("mpreg_lab", 0, {})
 
 
-def warn_deprecated(what: str, *, instead: str) -> None:
-    """Issue a DeprecationWarning for the innermost caller outside this package."""
-    warn_caller(f"{what} is deprecated. Use {instead} instead", DeprecationWarning, repeats=False, is_doubt=False)
-
-
 def warn_caller(
     text: str, category: type[Warning] = UserWarning, *, repeats: bool = True, module: str = "", is_doubt: bool = True
 ) -> None:
-    """Issue a warning for the same caller.
+    """Issue a warning for the innermost caller outside this package.
 
     Args:
         repeats: Whether Python shows it each time, also for the same line.
@@ -109,16 +102,3 @@ def _of_user(frame: FrameType | None) -> FrameType | None:
             return None
         frame = frame.f_back
     return frame
-
-
-def moved(names: Iterable[str], *, old: str, new: str) -> Callable[[str], Any]:
-    """Return a `__getattr__` for the module `old` that finds these names in the module `new`, with a warning."""
-    known = frozenset(names)
-
-    def find(name: str) -> Any:
-        if name not in known:
-            raise AttributeError(f"module {old!r} has no attribute {name!r}")
-        warn_deprecated(f"{old}.{name}", instead=f"{new}.{name}")
-        return getattr(import_module(new), name)
-
-    return find

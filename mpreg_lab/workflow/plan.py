@@ -9,7 +9,7 @@ from collections.abc import Set as AbstractSet
 from functools import partial
 from itertools import chain, compress, count
 from types import CodeType, FunctionType
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 import msgspec
 from msgspec.structs import replace
@@ -22,7 +22,6 @@ from mpreg_lab.errors import (
     UnknownStepError,
     WorkflowError,
 )
-from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from mpreg_lab.workflow.steps.latest import latest_version
@@ -48,9 +47,6 @@ from .steps.limits import MAX_STEPS as MAX_STEPS
 from .steps.names import normal_name
 from .steps.text import plain
 from .steps.wrappers import name_of
-
-if TYPE_CHECKING:
-    from .events import Opened
 
 W = TypeVar("W", bound=Workflow)
 
@@ -101,15 +97,6 @@ class Plan(msgspec.Struct, frozen=True):
         )
         table.note_waits(steps)
         return RunRecord(table, groups=self.workflow.groups, name=self.workflow.name, cell=self.workflow.cell)
-
-    def opened(self, nodes: Sequence[NodeName] = ()) -> Opened:
-        """Deprecated: use `record`."""
-        from .events import Opened
-
-        warn_deprecated("Plan.opened", instead="Plan.record")
-        table = self.record().table
-        steps = tuple(map(table.plan, range(len(table))))
-        return Opened(0.0, steps, self.workflow.groups, self.workflow.name, tuple(nodes))
 
 
 def shape_of(step: Step) -> tuple[int, tuple[str, ...]]:

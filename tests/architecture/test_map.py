@@ -90,7 +90,7 @@ def test_modules_that_the_code_names_as_text_exist():
         name.rstrip(".")
         for path in (ROOT / "mpreg_lab").rglob("*.py")
         for name in re.findall(r'"(mpreg_lab\.\w+\.[\w.]*)"', path.read_text(encoding="utf-8"))
-        if path.name not in ("record.py", "earlier_names.py")  # They have deprecated and earlier names.
+        if path.name != "earlier_names.py"
     }
     # Users select a logger and warnings by these names, which therefore stay when their modules move.
     named -= {"mpreg_lab.engine.workers", "mpreg_lab.values.step_warnings"}

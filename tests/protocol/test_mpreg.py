@@ -37,10 +37,10 @@ from mpreg_lab.protocol.mpreg import (
 )
 from mpreg_lab.types import ClusterId, Frame, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.events import Ended, Finished, happen
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import make_plan
 from mpreg_lab.workflow.record import RunStatus
+from tests.support.events import Ended, Finished, happen
 
 FRAMES = Path(__file__).parent / "frames"
 unhurried = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])

@@ -1,7 +1,9 @@
 """Run records for the tests of views."""
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.workflow.events import (
+from mpreg_lab.workflow.model import Group
+from mpreg_lab.workflow.record import Failure, FaultKind, FaultNote, RunRecord, RunStatus, StepPlan
+from tests.support.events import (
     Ended,
     Event,
     Failed,
@@ -14,8 +16,6 @@ from mpreg_lab.workflow.events import (
     Started,
     record_of,
 )
-from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import Failure, FaultKind, FaultNote, RunRecord, RunStatus, StepPlan
 
 TRACEBACK = """\
 Traceback (most recent call last):

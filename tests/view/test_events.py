@@ -4,9 +4,8 @@ from itertools import pairwise
 
 from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.summaries.tables import event_rows, events_frame
-from mpreg_lab.workflow.events import Cancelled, Ended, Gone, Opened, Reused, Sent, Started, record_of
 from mpreg_lab.workflow.record import RunRecord, RunStatus
-from tests.support.events import write
+from tests.support.events import Cancelled, Ended, Gone, Opened, Reused, Sent, Started, record_of, write
 
 from . import runs
 

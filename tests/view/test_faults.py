@@ -11,8 +11,8 @@ from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.state import detail
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.tables import faults_frame
-from mpreg_lab.workflow import events
-from mpreg_lab.workflow.events import Opened
+from tests.support import events
+from tests.support.events import Opened
 
 from . import runs
 

@@ -6,10 +6,11 @@ from typing import Any
 import msgspec
 import pytest
 
-from mpreg_lab.workflow import events, record
-from mpreg_lab.workflow.events import happen, record_of
+from mpreg_lab.workflow import record
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import FaultKind, RunRecord, RunStatus, StepStatus, StepTable
+from tests.support import events
+from tests.support.events import happen, record_of
 
 untyped: Any = events
 Cancelled, Ended, Failed, Finished, Opened, Queued, Retrying, Sent, Skipped, Started = (

@@ -15,6 +15,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import chain, islice
+from pkgutil import resolve_name
 from types import CodeType, MappingProxyType
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -23,7 +24,7 @@ import msgspec
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
-from mpreg_lab.support.deprecation import moved, warn_at
+from mpreg_lab.support.deprecation import warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
@@ -318,8 +319,13 @@ def _is_valid(text: str) -> bool:
         return False
 
 
-if not TYPE_CHECKING:  # Pickles of users name it here.
-    __getattr__ = moved(["parse_workflow"], old=__name__, new="mpreg_lab")
+if not TYPE_CHECKING:  # Type checkers would accept any name of a module with `__getattr__`.
+
+    def __getattr__(name: str) -> Any:
+        """Find `parse_workflow`, which stored pickles name here. It is of a higher level, so only they may do so."""
+        if name != "parse_workflow":
+            raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
+        return resolve_name(f"mpreg_lab:{name}")
 
 
 def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import concurrent.futures
 import contextvars
 from collections.abc import Callable, Collection
 from concurrent.futures import Future, InvalidStateError
@@ -21,7 +20,6 @@ from mpreg_lab.client.runs.step_queue import SubmittedStep, when_ended
 from mpreg_lab.errors import RemoteError, StepNotFinishedError, UnserialisableRunError
 from mpreg_lab.log_records import deliver
 from mpreg_lab.step_context import cancel_with_step
-from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.support.loop_thread import uninterrupted
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Result
@@ -203,21 +201,6 @@ class CallFuture(Future[Result]):
 
     def __reduce_ex__(self, protocol: object) -> NoReturn:
         raise UnserialisableRunError("a future cannot be pickled. In a workflow, use future.ref()")
-
-    def start(self, start: Callable[[], Run], needs: list[CallFuture]) -> None:
-        """Deprecated: use `cluster.submit`, with the futures as arguments."""
-        warn_deprecated("CallFuture.start", instead="cluster.submit(function, *futures)")
-
-        def follow() -> None:
-            concurrent.futures.wait(needs)
-            try:
-                self._run = run = start()
-                self.on_end(run.cancel)
-                self.set_result(run.wait()[run.workflow.steps[0].name])
-            except Exception as error:  # noqa: BLE001  # the future raises it
-                self.end(error)
-
-        runtime.Thread(target=follow, name="mpreg-starts", daemon=True).start()
 
     @property
     def error(self) -> BaseException | None:

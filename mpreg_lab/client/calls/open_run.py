@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import weakref
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from contextvars import ContextVar, Token
 from typing import Any, Self
@@ -14,15 +14,13 @@ from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs.rerun import Rerun
 from mpreg_lab.client.runs.rows import RowRun
-from mpreg_lab.client.runs.run import Run, note_functions
+from mpreg_lab.client.runs.run import note_functions
 from mpreg_lab.client.runs.step_queue import SubmittedStep
 from mpreg_lab.errors import RunCancelledError, RunFailedError, RunNotFinishedError
-from mpreg_lab.support.deprecation import warn_deprecated
 from mpreg_lab.types import StepName
-from mpreg_lab.workflow.model import ParameterValue, Ref, Step
+from mpreg_lab.workflow.model import ParameterValue
 from mpreg_lab.workflow.ranges import ItemNames
 
-from .futures import CallFuture
 from .submitter import Submitter, Submitting, collecting
 
 _group: ContextVar[tuple[StepName, Mapping[str, ParameterValue]] | None] = ContextVar("mpreg_group", default=None)
@@ -143,31 +141,3 @@ class OpenRun(RowRun):
     def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         self._check_outside()
         return super()._new_rerun(from_failed, from_step, from_outdated, timeout)
-
-    # --- deprecated ---
-
-    def add_call(self, step: Step, needs: Sequence[CallFuture], future: CallFuture) -> SubmittedStep | None:
-        """Deprecated: submit the call in the block, or in `collecting`. Adds a step that has its outcome."""
-        warn_deprecated("OpenRun.add_call", instead="`with run.collecting(): cluster.submit(...)`")
-        return None if future.row is None else self.input_for(future.row)
-
-    def add_run(self, run: Run) -> None:
-        """Deprecated: submit the workflow in the block, or in `collecting`. Waits for it, and adds its results."""
-        warn_deprecated("OpenRun.add_run", instead="`with run.collecting(): cluster.submit(workflow)`")
-        self._add_results(run)
-
-    def started(self, part: SubmittedStep | None, run: Run) -> None:
-        """Deprecated: see `add_run`."""
-        warn_deprecated("OpenRun.started", instead="`with run.collecting(): cluster.submit(...)`")
-        self._add_results(run)
-
-    def steps_of(self, part: SubmittedStep | None) -> dict[int, Step]:
-        """Deprecated: use `workflow.steps`."""
-        warn_deprecated("OpenRun.steps_of", instead="run.workflow.steps")
-        return {} if part is None else {part.key: self.queue.steps[part.key]}
-
-    def _add_results(self, run: Run) -> None:
-        run.join()
-        for name, step in run.record.steps.items():
-            if step.status.succeeded:
-                self.input_for(self._submitter.row_of(Ref(name, run=run)))

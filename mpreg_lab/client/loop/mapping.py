@@ -28,7 +28,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.step_context import release_slot
-from mpreg_lab.support.deprecation import warn_caller, warn_deprecated
+from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import Result
@@ -70,12 +70,7 @@ class MapResults(Iterator[Result]):
 
     __dir__ = public_dir
 
-    def __init__(self, mapping: MapLoop | None = None, *, loop: MapLoop | None = None) -> None:
-        if loop is not None:
-            warn_deprecated("MapResults(loop=...)", instead="MapResults(mapping=...)")
-            mapping = loop
-        if mapping is None:
-            raise TypeError("MapResults() needs the argument 'mapping'. To start a loop, call cluster.map")
+    def __init__(self, mapping: MapLoop) -> None:
         self._loop = mapping
         self._arrived: list[Result] = mapping.arrived
         self._results: Generator[Result, None, None] = mapping.results()

@@ -46,7 +46,7 @@ from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.support import files
-from mpreg_lab.support.deprecation import user_line, warn_caller, warn_deprecated
+from mpreg_lab.support.deprecation import user_line, warn_caller
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of
@@ -92,7 +92,6 @@ from .stuck import NotedWait
 if TYPE_CHECKING:
     from mpreg_lab.client.debug import StepCall
     from mpreg_lab.view.reports.results_tab import SavedVariables
-    from mpreg_lab.workflow.events import Event
 
 
 _WHY = "mpreg_why_no_arguments"
@@ -161,11 +160,7 @@ class Run(SavedRun):
         *,
         timeout: float | None = None,
         record: RunRecord | None = None,
-        source: Run | None = None,
     ) -> None:
-        if source is not None:
-            warn_deprecated("Run(source=...)", instead="source.rerun()")
-            self._source = source  # The nodes keep the results of a run only while it is referenced.
         self.id = run_id
         self.timeout = timeout
         super().__init__(plan.record() if record is None else record)
@@ -1013,15 +1008,6 @@ class Run(SavedRun):
             asyncio.get_running_loop().call_later(LIVE_S, self._report_changes, version)
             if version != seen:
                 self._completion.changed(self)
-
-    def apply(self, events: Iterable[Event]) -> None:
-        """Deprecated: use `mpreg_lab.workflow.events.happen` with `run.record`."""
-        from mpreg_lab.workflow.events import happen
-
-        warn_deprecated("Run.apply", instead="mpreg_lab.workflow.events.happen(run.record, event)")
-        for event in events:
-            happen(self.record, event)
-        self._completion.changed(self)
 
     async def _wait_async(self) -> Run:
         await self.ended()

@@ -29,7 +29,6 @@ from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.peers.cluster_peers import ClusterPeers
 from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
-from mpreg_lab.protocol.first_json import with_events
 from mpreg_lab.protocol.messages import (
     Alive,
     Append,
@@ -100,7 +99,7 @@ class _Served:
     def post(self, message: Message) -> None:
         """Send a message to the client, if it is connected."""
         if self.peer is not None:
-            _answer(self.peer, message, self.run.record)
+            _post(self.peer, message)
 
     def deliver(self, message: Message) -> bool:
         """Pass a message to the client on the current thread. Return False if it must be sent."""
@@ -398,7 +397,7 @@ class ClientRuns:
         elif not served.run.is_of(submit):
             raise ProtocolError("a run of this name exists with another workflow. Choose another name")
         elif served.run.report.done is not None:
-            self._lock.send(partial(_answer, peer, served.run.report.done, served.run.record))
+            self._lock.send(partial(_post, peer, served.run.report.done))
         # Otherwise, the run continues, and its RunDone is the reply to both messages.
 
     def _answer_again(self, peer: Peer, run_id: RunId) -> None:
@@ -431,7 +430,7 @@ class ClientRuns:
             call.end(None)
 
     def _on_attach(self, peer: Peer, message: Attach) -> None:
-        missed: list[tuple[Message, RunRecord]] = []
+        missed: list[Message] = []
         answers: list[RunDone] = []
         unknown: list[RunId] = []
         past: list[RunId] = []
@@ -441,16 +440,14 @@ class ClientRuns:
                 if (done := self._answered.attach(run_id, peer)) is not None:
                     answers.append(done)
                 elif log is not None:
-                    missed += [(each, log.record) for each in log.since(seen)]
+                    missed += log.since(seen)
                 else:
                     (past if run_id in self._past else unknown).append(run_id)
             for run_id in message.kept:
                 self._attach(peer, run_id, goes_on=False)  # The client may have given it up, and then cancels it.
             self._lock.send(partial(peer.post, Attached(message.u, self._life, tuple(unknown), tuple(past))))
-            for each, record in missed:
-                self._lock.send(partial(_answer, peer, each, record))
-            for done in answers:
-                self._lock.send(partial(_post, peer, done))
+            for each in (*missed, *answers):
+                self._lock.send(partial(_post, peer, each))
 
     def _on_alive(self, peer: Peer, message: Alive) -> None:
         if peer not in self._heartbeats:
@@ -777,14 +774,6 @@ class ClientRuns:
 def _check_settings(peer: Peer, settings: str) -> None:
     if settings and not peer.connection.trusted:
         raise ProtocolError("a run with `settings` needs the token, because they can affect the steps of others")
-
-
-def _answer(peer: Peer, message: Message, record: RunRecord) -> None:
-    if peer.connection.protocol is None and peer.text and not peer.foreign:
-        for each in with_events(message, record):
-            _post(peer, each)
-    else:
-        _post(peer, message)
 
 
 def _post(peer: Peer, message: Message) -> None:

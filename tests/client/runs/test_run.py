@@ -25,10 +25,10 @@ from mpreg_lab.errors import (
 from mpreg_lab.protocol.messages import RunDone, StepError
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import CannotTravelError, Payload
-from mpreg_lab.workflow import events
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.plan import Plan, validate
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus
+from tests.support import events
 
 untyped: Any = events
 Ended, Failed, Finished, Queued, Reused, Skipped = (

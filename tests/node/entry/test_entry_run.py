@@ -6,8 +6,8 @@ from mpreg_lab.node.entry.run_report import PastRuns, RunReport
 from mpreg_lab.protocol.messages import RunDone, RunUpdate
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.events import Ended, Finished, Queued, happen
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepTable
+from tests.support.events import Ended, Finished, Queued, happen
 
 RUN = RunId("r")
 

@@ -19,11 +19,10 @@ from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import rendered
 from mpreg_lab.view.summaries.step_states import step_columns
-from mpreg_lab.workflow.events import record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from tests.support.events import write
+from tests.support.events import record_of, write
 from tests.view import runs
 
 FILES = Path(__file__).parents[3] / "mpreg_lab" / "notebook" / "widgets"

@@ -4,9 +4,9 @@ import pytest
 
 from mpreg_lab.types import StepName
 from mpreg_lab.view.drawing.graph import boxes, folds, page_scene
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord
+from tests.support.events import Opened, record_of
 from tests.view.runs import fan, plan
 
 

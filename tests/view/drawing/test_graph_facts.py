@@ -11,8 +11,8 @@ from mpreg_lab.view.drawing.graph import box_facts, page_scene, svg
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import Attempt, RunRecord
+from tests.support.events import Opened, record_of
 from tests.view import runs
 from tests.view.test_large_runs import loop
 

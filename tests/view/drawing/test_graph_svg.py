@@ -14,10 +14,9 @@ from mpreg_lab.types import FunctionName, Resource, StepName
 from mpreg_lab.view.drawing.graph import LABEL_PX, curve, group_status, page_scene, svg
 from mpreg_lab.view.formats.style import BOLD, MARK, MARK_PATH, PALETTE, function_colours, shorten, text_width
 from mpreg_lab.view.formats.values import data_uri
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import RunRecord, StepPlan, StepStatus
-from tests.support.events import write
+from tests.support.events import Opened, record_of, write
 
 SVG = "{http://www.w3.org/2000/svg}"
 

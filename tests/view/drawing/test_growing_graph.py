@@ -9,9 +9,9 @@ from hypothesis import strategies as st
 from mpreg_lab.types import StepName
 from mpreg_lab.view.drawing.graph import PAGE_BOXES, Drawing, page_scene
 from mpreg_lab.view.drawing.layout import extended, layout
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import StepPlan
+from tests.support.events import Opened, record_of
 from tests.view.drawing.test_graph_layout import apart
 from tests.view.runs import plan
 

@@ -13,9 +13,9 @@ from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.state import Wanted, detail
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.call_times import CallRange, slowest_calls
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group, Ref, Step
 from mpreg_lab.workflow.record import RunRecord
+from tests.support.events import Opened, record_of
 from tests.view import runs
 from tests.view.test_large_runs import FAILED, ITEM_S, SLOW, loop
 

@@ -11,8 +11,8 @@ from mpreg_lab.view.reports import figures, files
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunStatus, StepStatus
+from tests.support.events import Opened, record_of
 from tests.view.runs import FAILURE, plan
 
 FIT = "model_3.fit(X_train, y_train)"

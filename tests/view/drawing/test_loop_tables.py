@@ -10,9 +10,9 @@ from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.legend import shown_states
 from mpreg_lab.view.reports import figures
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Attempt, Failure, RunRecord, RunStatus, StepStatus
+from tests.support.events import Opened, record_of
 from tests.view.runs import FAILURE, plan
 
 

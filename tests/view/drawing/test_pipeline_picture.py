@@ -14,9 +14,9 @@ from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.outlook import Freshness, Outlook
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import FaultKind, FaultNote, Progress, RunRecord, RunStatus, StepStatus
+from tests.support.events import Opened, record_of
 from tests.view.runs import plan
 
 SVG = "{http://www.w3.org/2000/svg}"

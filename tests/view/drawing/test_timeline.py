@@ -6,9 +6,8 @@ import pytest
 
 from mpreg_lab.types import NodeName
 from mpreg_lab.view.drawing.charts import critical_path, ticks, timeline, timeline_svg
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord, StepStatus
-from tests.support.events import write
+from tests.support.events import Opened, record_of, write
 from tests.view import runs
 
 

@@ -11,10 +11,9 @@ import pytest
 from msgspec.structs import replace
 
 from mpreg_lab.view.reports.compare import MOST, Comparison
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
 from tests.support.each import each
-from tests.support.events import write
+from tests.support.events import Opened, record_of, write
 from tests.support.hostile import HOSTILE
 from tests.view import runs
 

@@ -15,10 +15,10 @@ from mpreg_lab.types import StepName
 from mpreg_lab.view.formats import values as preview
 from mpreg_lab.view.reports.files import dot, from_json, mermaid, to_json, trace
 from mpreg_lab.view.reports.html import run_html
-from mpreg_lab.workflow.events import Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, StepPlan, Usage
 from tests.support.each import each
+from tests.support.events import Failed, Finished, Opened, happen, record_of
 from tests.support.hostile import HOSTILE
 from tests.view import runs
 

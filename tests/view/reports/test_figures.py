@@ -6,8 +6,8 @@ import pytest
 from matplotlib.colors import to_rgb
 
 from mpreg_lab.view.reports import figures
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import RunRecord
+from tests.support.events import Opened, record_of
 from tests.view import runs
 
 KINDS = [figures.graph, figures.timeline, figures.latency]

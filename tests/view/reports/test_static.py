@@ -16,11 +16,10 @@ from mpreg_lab.view.drawing.charts import timeline_svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.text import graph_rows, run_text
-from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan
 from tests.support.each import each
-from tests.support.events import write
+from tests.support.events import Ended, Failed, Finished, Opened, happen, record_of, write
 from tests.support.hostile import HOSTILE
 from tests.view import runs
 

@@ -9,9 +9,9 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.view.drawing.graph import picture
 from mpreg_lab.view.reports.state import Estimate, estimate, most_at_once, time_left
 from mpreg_lab.view.summaries.stretches import stretches
-from mpreg_lab.workflow.events import Ended, Event, Finished, Opened, Started, record_of
 from mpreg_lab.workflow.ranges import Column
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepPlan, StepState
+from tests.support.events import Ended, Event, Finished, Opened, Started, record_of
 from tests.view.runs import fan, pipeline, plan, running
 
 

@@ -3,9 +3,8 @@
 from mpreg_lab.view.reports.html import run_html
 from mpreg_lab.view.reports.text import run_text
 from mpreg_lab.view.summaries.failures import failure_groups
-from mpreg_lab.workflow.events import Opened, record_of
 from mpreg_lab.workflow.record import Failure, RunRecord, StepStatus
-from tests.support.events import write
+from tests.support.events import Opened, record_of, write
 from tests.view.runs import FAILURE, TRACEBACK, plan
 
 

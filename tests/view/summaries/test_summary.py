@@ -7,10 +7,10 @@ import pytest
 from mpreg_lab.types import FunctionName, NodeName, StepName
 from mpreg_lab.view.drawing.graph import page_scene, picture
 from mpreg_lab.view.reports.state import detail, headline, planned, state
-from mpreg_lab.workflow.events import Ended, Failed, Finished, Opened, happen, record_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan, Usage
+from tests.support.events import Ended, Failed, Finished, Opened, happen, record_of
 from tests.view import runs
 
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from mpreg_lab.types import FunctionName, NodeName, StepName
-from mpreg_lab.workflow.events import Event, Finished, Opened, Queued, Sent, Started, record_of
 from mpreg_lab.workflow.record import Failure, RunRecord, RunStatus, StepPlan, StepStatus, in_doubt
+from tests.support.events import Event, Finished, Opened, Queued, Sent, Started, record_of
 
 A, B, C, D, E = map(StepName, "abcde")
 NODE = NodeName("n")
