@@ -26,7 +26,7 @@ from mpreg_lab.examples import offer
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.stages.parsing import names_needed_by, parse_workflow
 from mpreg_lab.support import files
-from mpreg_lab.support.deprecation import UserLine, started_at
+from mpreg_lab.support.user_warnings import UserLine, started_at
 from mpreg_lab.system import console
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.log import RunLog

@@ -42,10 +42,10 @@ from mpreg_lab.protocol.messages import (
     VersionsListed,
 )
 from mpreg_lab.protocol.mpreg import RPCCommand, workflow_of
-from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.support.loop_thread import spawn_on
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.support.remarks import doubts_of_submission
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike

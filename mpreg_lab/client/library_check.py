@@ -12,7 +12,7 @@ from weakref import WeakSet
 
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.support.deprecation import UserLine, user_line
+from mpreg_lab.support.user_warnings import UserLine, user_line
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts, variables_of

@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from msgspec import structs
 
 from mpreg_lab import terminal
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.types import ATOMS, FunctionName, Resource
 from mpreg_lab.values.inspection.callees import Callees, Wanted, identity
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, inputs_of

@@ -11,7 +11,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.protocol.messages import CallReturned, Message, RunDone, Submit
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import RunId
 from mpreg_lab.values.payload import Payload

@@ -39,7 +39,7 @@ from mpreg_lab.protocol.messages import (
     Submit,
 )
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall

@@ -39,7 +39,7 @@ from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.errors import MpregError, NoStepError, RunCancelledError
 from mpreg_lab.step_context import current_step, has_seed, release_slot
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.types import SCALARS, StepName
 from mpreg_lab.values import shared_memory
 from mpreg_lab.values.blocks import LARGEST_BYTES

@@ -33,7 +33,7 @@ from mpreg_lab.protocol.messages import (
     Register,
     Unregister,
 )
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.system.children import Child, describe_end, interrupt_start, start_python
 from mpreg_lab.system.crash_memory import CrashMemory
 from mpreg_lab.system.environment import key_of

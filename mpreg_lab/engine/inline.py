@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from mpreg_lab import runtime
 from mpreg_lab.errors import UnknownFunctionError
 from mpreg_lab.step_context import enter_step, leave_step
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION, did_you_mean, validate

@@ -21,7 +21,7 @@ from mpreg_lab.errors import ClusterStoppedError, WrongThreadError
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.system.loops import new_loop
 
-from .deprecation import started_at, user_line
+from .user_warnings import started_at, user_line
 
 P = ParamSpec("P")
 T = TypeVar("T")

@@ -7,7 +7,7 @@ import sys
 from collections.abc import Callable
 from typing import Any, ParamSpec, TypeVar
 
-from .deprecation import warn_caller
+from .user_warnings import warn_caller
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")

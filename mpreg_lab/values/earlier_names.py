@@ -56,10 +56,11 @@ _SINCE_0_5 = {
 """Modules of 0.5.0 that have moved, and their current names."""
 
 _WORKER = "mpreg_lab.parallel_loops.worker"
-_ONCE_AT_ROOT = "deprecation files frames loop_thread parsing patches public weak_set"
+_ONCE_AT_ROOT = "files frames loop_thread parsing patches public weak_set"
 _SINCE_0_6 = {
     **{f"mpreg_lab.{name}": f"mpreg_lab.support.{name}" for name in _ONCE_AT_ROOT.split()},
     **{f"mpreg_lab.engine.iterations.{name}": f"{_WORKER}.{name}" for name in ("places", "trace", "work")},
+    "mpreg_lab.deprecation": "mpreg_lab.support.user_warnings",
     "mpreg_lab.engine.iterations.packet": f"{_WORKER}.results",
     "mpreg_lab.cluster.automatic": "mpreg_lab.cluster.parallel_map",
 }

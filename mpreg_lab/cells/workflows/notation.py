@@ -24,7 +24,7 @@ import msgspec
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.errors import InvalidStepError, NotationError
-from mpreg_lab.support.deprecation import warn_at
+from mpreg_lab.support.user_warnings import warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable

@@ -10,7 +10,7 @@ from itertools import chain, islice
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 
 _COMPARED = 1000
 """Only so many parts of an item are compared, so that a large one costs no time."""

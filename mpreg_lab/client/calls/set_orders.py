@@ -8,7 +8,7 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.cells.reading.set_search import MOST_PARTS, FoundSet, Reach, sets_in
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.types import ATOMS
 from mpreg_lab.values.copies.reducers import CopyWarning
 from mpreg_lab.values.inspection.libraries import is_library

@@ -16,7 +16,7 @@ from collections.abc import Iterable, Iterator
 from itertools import chain
 from typing import Any, NamedTuple
 
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import owns_parts
 from mpreg_lab.values.copies.reducers import CopyWarning

@@ -28,9 +28,9 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
 from mpreg_lab.step_context import release_slot
-from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.public import public_dir
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.types import Result
 from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.values.copies.differences import warn_again

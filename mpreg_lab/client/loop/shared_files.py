@@ -8,7 +8,7 @@ from pathlib import PurePath
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.effects import Effect, is_race
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.output_codec import find
 

@@ -46,7 +46,7 @@ from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
 from mpreg_lab.support import files
-from mpreg_lab.support.deprecation import user_line, warn_caller
+from mpreg_lab.support.user_warnings import user_line, warn_caller
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
 from mpreg_lab.values.payload import Payload, add_note, loaded_error, message_of

@@ -5,8 +5,8 @@ from __future__ import annotations
 from contextlib import suppress
 
 from mpreg_lab import runtime
-from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.workflow.review import Review
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 

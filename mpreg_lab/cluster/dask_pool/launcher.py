@@ -24,7 +24,7 @@ from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution.journal import Crash
 from mpreg_lab.node.functions import describe
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Recalled
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.system.children import describe_end
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.transport.base import Connection as NodeConnection

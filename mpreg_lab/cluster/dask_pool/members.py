@@ -18,7 +18,7 @@ from mpreg_lab.node.execution.module_copies import Differences
 from mpreg_lab.node.functions import BUILTINS, describe, function_name
 from mpreg_lab.node.gauge import Gauge
 from mpreg_lab.protocol.messages import FunctionInfo, Member, Register
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import Payload

@@ -18,7 +18,7 @@ from mpreg_lab.client.placement import ANYWHERE, Place, Placements
 from mpreg_lab.errors import FunctionError
 from mpreg_lab.node.functions import BUILTINS, Function
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.code_digest import code_digest, code_in, module_in

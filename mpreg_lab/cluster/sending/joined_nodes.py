@@ -9,7 +9,7 @@ from mpreg_lab.cluster.launcher import Launcher
 from mpreg_lab.node.functions import Function
 from mpreg_lab.node.router import JOINED_NODES
 from mpreg_lab.protocol.messages import Member
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.code_digest import are_unrelated, code_digest, code_in
 

@@ -9,7 +9,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab.step_context import is_in_step
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.system.directory import current_directory
 from mpreg_lab.system.environment import key_of, variables
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS

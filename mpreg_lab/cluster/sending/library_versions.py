@@ -19,7 +19,7 @@ from typing import NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Launcher
 from mpreg_lab.errors import MpregError
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.system.files import status
 from mpreg_lab.system.processes import start_time_s
 from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports, version_of

@@ -16,7 +16,7 @@ from typing import NamedTuple
 
 from mpreg_lab import runtime
 from mpreg_lab.cluster.launcher import Handle, Launcher
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.fingerprint import ReadOnce

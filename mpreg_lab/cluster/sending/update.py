@@ -9,7 +9,7 @@ from contextlib import suppress
 from mpreg_lab.cluster.launcher import Handle
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.node.execution.module_copies import Assignment
-from mpreg_lab.support.deprecation import user_line
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.values.comparing.fingerprint import modifiable_in
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library
 from mpreg_lab.values.packing.code_pickling import always_as_code

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
 
-from mpreg_lab.support.deprecation import user_line, warn_at
+from mpreg_lab.support.user_warnings import user_line, warn_at
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Part, Parts, global_names, parts_of
 from mpreg_lab.values.copies import copying

@@ -18,7 +18,7 @@ from functools import lru_cache, partial
 from typing import Any
 
 from mpreg_lab.engine.program import program
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.system import regional
 from mpreg_lab.types import FunctionName, RunId
 from mpreg_lab.values.copies.class_rules import adapter

@@ -21,10 +21,10 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
-from mpreg_lab.support.deprecation import user_line
 from mpreg_lab.support.frames import current_frames
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
+from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.step_warnings import warn_of_step
 from mpreg_lab.workflow.steps.notices import NoticeKind

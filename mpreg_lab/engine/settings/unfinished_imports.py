@@ -14,8 +14,8 @@ from importlib.machinery import ModuleSpec
 from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
-from mpreg_lab.support.deprecation import warn_caller
 from mpreg_lab.support.frames import current_frames
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.values.copies.differences import unwrapped
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.code_pickling import always_as_code

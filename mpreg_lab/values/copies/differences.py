@@ -12,7 +12,7 @@ from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 from weakref import WeakValueDictionary
 
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.values.inspection.bytecode import instructions
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, is_repeat
 from mpreg_lab.workflow.steps.output_codec import without_notices

@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from types import FrameType, FunctionType
 from typing import Any
 
-from mpreg_lab.support.deprecation import warn_caller
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.text import whole
 
