@@ -194,11 +194,10 @@ def commands() -> Snapshot:
     from mpreg_lab.notebook.magics.dispatch import CELL_MAGICS
     from mpreg_lab.notebook.settings import SETTINGS
     from mpreg_lab.workflow.steps.step_options import (
+        EXPORTED_WORDS,
         LOOP_OPTIONS,
-        RELEASED_IN_CALLS,
         STEP_OPTIONS,
         VALUES,
-        released_in_cells,
     )
 
     snapshot: Snapshot = {}
@@ -219,11 +218,11 @@ def commands() -> Snapshot:
     for name, setting in SETTINGS.items():
         snapshot[f"%mpreg config {name}"] = _argument("setting", setting.default, setting.choices)
     for name, option in STEP_OPTIONS.items():
-        keywords = {*option.keywords, *map(released_in_cells, option.keywords)}
-        for word in (name, released_in_cells(name)):
+        keywords = {*option.keywords, *(EXPORTED_WORDS.get(each, each) for each in option.keywords)}
+        for word in (name, EXPORTED_WORDS.get(name, name)):
             snapshot[f"| {word}"] = {"kind": "switch" if option.is_switch else "option"}
             snapshot |= {f"| {word}({keyword}=)": {"kind": "option"} for keyword in keywords}
-    snapshot |= {f"options({name}=)": {"kind": "option"} for name in (*VALUES, *RELEASED_IN_CALLS, *LOOP_OPTIONS)}
+    snapshot |= {f"options({name}=)": {"kind": "option"} for name in (*VALUES, *LOOP_OPTIONS)}
     return snapshot | command_line()
 
 

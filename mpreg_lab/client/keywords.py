@@ -31,7 +31,9 @@ Paths = str | PathLike[str] | Iterable[str | PathLike[str]]
 Futures = Future[Any] | Collection[Future[Any]]
 
 
-class _Taught(TypedDict, total=False):
+class Options(TypedDict, total=False):
+    """All options but `on_error`, which decides the type of the results."""
+
     n_jobs: Annotated[int | None, "At most so many calls at once. -1: all processors, -2: all but one."]
     desc: Annotated[str | None, "The name in the progress line."]
     progress: Annotated[bool, "False hides the progress line, and the advice after a slow loop."]
@@ -63,21 +65,6 @@ class _Taught(TypedDict, total=False):
     after: Annotated[Futures, "For `submit`: wait for these futures, without receiving their results."]
 
 
-class Options(_Taught, total=False):
-    """All options but `on_error`, which decides the type of the results. Those here are released spellings."""
-
-    retry: int
-    backoff_s: float
-    timeout_s: float | None
-    wait_for_s: float | None
-    per_node: bool
-    rate_per_s: float
-    cache_ttl: float | None
-    cache_ttl_s: float | None
-    cache_files: Paths | None
-    on: str | None
-
-
 class MapArguments(TypedDict, total=False):
     """The keywords of `map` that do not affect the type of its results."""
 
@@ -96,7 +83,7 @@ class Keyword(NamedTuple):
 
 def _keywords() -> dict[str, Keyword]:
     on_error = Annotated[Any, 'The result of a failed call, such as None. "skip" leaves it out.']
-    annotations = _Taught.__annotations__ | {"on_error": on_error}
+    annotations = Options.__annotations__ | {"on_error": on_error}
     defaults = {name: OPTION_DEFAULTS.get(value.field) for name, value in VALUES.items()}
     defaults |= LoopSettings._field_defaults | {"cache": None, "resources": (), "after": ()}
     found = {}

@@ -29,7 +29,7 @@ from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.scheduling.job_limit import JOBS_KEY
 from mpreg_lab.workflow.steps.limits import length_of_shortest
-from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, SKIP, SPELLINGS, VALUES, exceptions_in
+from mpreg_lab.workflow.steps.step_options import SKIP, SPELLINGS, VALUES, keywords_for
 
 from .blocking import checking_arguments, hide_internal_frames, hide_internal_frames_async, wait_async
 from .calls.futures import CallFuture
@@ -93,7 +93,7 @@ class CallOptions(Executor, Generic[Result]):
     def options(self, **options: Any) -> CallOptions:
         """Return an executor with these options in addition."""
         with checking_arguments():
-            added = _spelled(options)
+            added = _known(options)
         return CallOptions(self._client, self._given() | added, self._check)
 
     @overload  # type: ignore[override]  # The value of `on_error` can be the result.
@@ -320,7 +320,7 @@ def _checked(options: Mapping[str, Any]) -> tuple[dict[str, Any], LoopSettings]:
         TypeError, ValueError, InvalidStepError: If an option is unknown or invalid.
     """
     with checking_arguments():
-        given = _spelled(options)
+        given = _known(options)
         settings = settings_in(given)
         for name in ("node", "resources"):
             if settings.threads and given.get(name):
@@ -340,23 +340,17 @@ def _futures(after: object) -> tuple[CallFuture, ...]:
     return futures
 
 
-def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:
-    """Return options by their one spelling."""
-    found: dict[str, Any] = {}
-    for name, value in options.items():
-        keyword = RELEASED_IN_CALLS.get(name, name)
-        if name == "on" and not isinstance(value, str) and exceptions_in(value):
-            raise TypeError("in options(), `on` names a node. For the exceptions to retry, write retry_on=...")
+def _known(options: Mapping[str, Any]) -> dict[str, Any]:
+    """Return options with what `cache` implies. Raises TypeError if one is unknown."""
+    for name in options:
         if name == "store":
             raise TypeError("`store` is an option of the cluster, not of a call. First start LocalCluster(store=...)")
-        if keyword not in KEYWORDS:
+        if name not in KEYWORDS:
             raise TypeError(
                 f"a call has no option {name!r}. {hint_for(name) or _nearest(name)} "
                 f"If it is an argument of the function, pass functools.partial(function, {name}=...)"
             )
-        if keyword in found:
-            raise TypeError(f"options() has received {keyword!r} twice, also as {name!r}. Remove one")
-        found[keyword] = value
+    found = dict(options)
     if found.get("cache", True) is None:
         del found["cache"]  # The cluster decides.
     if found.get("cache") is False:
@@ -366,8 +360,8 @@ def _spelled(options: Mapping[str, Any]) -> dict[str, Any]:
 
 def _nearest(name: str) -> str:
     """Return a hint for an unknown keyword."""
-    endings = [keyword for keyword in KEYWORDS if keyword.endswith(f"_{name}")]  # Cells have `key=` and `per=`.
-    near = endings or difflib.get_close_matches(name, [*KEYWORDS, *RELEASED_IN_CALLS], 1)
+    near = keywords_for(name) or [keyword for keyword in KEYWORDS if name.endswith(f"_{keyword}")]
+    near = near or difflib.get_close_matches(name, KEYWORDS, 1)
     if not near:
         return f"Its options: {', '.join(KEYWORDS)}."
-    return f"Did you mean {' or '.join(repr(RELEASED_IN_CALLS.get(each, each)) for each in near)}?"
+    return f"Did you mean {' or '.join(map(repr, near))}?"

@@ -1,7 +1,8 @@
-"""Each option has one spelling, which means the same on every entrance. Released spellings keep their meaning."""
+"""Each option has one spelling, which means the same on every entrance. Exported words are still read."""
 
 import copy
 import pickle
+import re
 from pathlib import Path
 
 import msgspec
@@ -13,6 +14,7 @@ from mpreg_lab import LocalCluster, NotationError, Step, Workflow, parse_workflo
 from mpreg_lab.client.loop.settings import LoopSettings
 from mpreg_lab.errors import InvalidStepError
 from mpreg_lab.workflow.model import OPTION_DEFAULTS
+from mpreg_lab.workflow.notation import to_notation
 from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, STEP_OPTIONS, VALUES
 from tests.support.each import each
 
@@ -107,19 +109,18 @@ def test_each_option_has_one_spelling_on_every_entrance(cluster, entrance, examp
 
 
 @each("example", OPTIONS)
-def test_the_names_of_the_fields_keep_working(cluster, example):
+def test_a_step_also_takes_the_names_of_its_fields(example):
     options, fields = example
 
     assert Step("a", "f", **fields) == Step("a", "f", **options)
-    assert repr(cluster.options(**fields)) == repr(cluster.options(**options))
 
 
-def test_the_other_released_keywords_of_calls_keep_their_meaning(cluster):
-    released = cluster.options(retry=2, on="large", limit=1, per_node=True, cache=True, cache_ttl=5)
-    taught = cluster.options(retries=2, node="large", limit=1, limit_per_node=True, cache=True, ttl=5)
-
-    assert repr(released) == repr(taught)
-    assert repr(taught) == "CallOptions(retries=2, node='large', limit=1, limit_per_node=True, cache=True, ttl=5)"
+def test_another_word_for_an_option_of_calls_is_refused_with_its_spelling(cluster):
+    words = {value.field: keyword for keyword, value in VALUES.items() if value.field != keyword}
+    words |= {"retry": "retries", "on": "node", "per_node": "limit_per_node", "cache_ttl": "ttl"}
+    for word, keyword in words.items():
+        with pytest.raises(TypeError, match=rf"no option '{word}'\. Did you mean [^?]*'{keyword}'\?"):
+            cluster.options(**{word: 1})
 
 
 @each(
@@ -133,11 +134,21 @@ def test_the_other_released_keywords_of_calls_keep_their_meaning(cluster):
         ("on('large')", "node('large')"),
     ],
 )
-def test_the_released_words_of_cells_keep_their_meaning(lines):
+def test_the_words_of_exported_workflows_keep_their_meaning(lines):
     for call in ("f(b)", "b.mean()", "(b + 1)"):
-        released, taught = (parse_workflow(f"b = g()\na = {call} | {line}", {}).workflow.step("a") for line in lines)
+        exported, taught = (parse_workflow(f"b = g()\na = {call} | {line}", {}).workflow.step("a") for line in lines)
 
-        assert set_fields(released) == set_fields(taught) != {}
+        assert set_fields(exported) == set_fields(taught) != {}
+
+
+@each("example", OPTIONS)
+def test_to_notation_writes_the_one_spelling(example):
+    options, fields = example
+
+    text = to_notation(Workflow([Step("a", "f", **options)]))
+
+    assert set(re.findall(r"(\w+)[(=]", text)) == {"f", *options} - {"resources"}
+    assert set_fields(parse_workflow(text, {}).workflow.step("a")) == fields
 
 
 def test_a_step_has_the_same_value_under_both_names_also_as_a_copy():
@@ -157,11 +168,9 @@ def test_a_step_can_be_an_argument_and_a_result(cluster):
     assert cluster.options(cache=True).submit(lambda step: [step], step).result() == [step]
 
 
-def test_two_spellings_of_one_option_are_refused(cluster):
+def test_two_spellings_of_one_option_are_refused():
     with pytest.raises(InvalidStepError, match="both timeout and timeout_s"):
         Step("a", "f", timeout=1, timeout_s=2)
-    with pytest.raises(TypeError, match="'ttl' twice"):
-        cluster.options(cache=True, ttl=1, cache_ttl_s=2)
     for options in ("retries(1) | retry(2)", "retries(1, on=OSError, retry_on=OSError)", "node('a') | on('b')"):
         with pytest.raises(NotationError, match=r"twice|expected retries"):
             parse_workflow(f"a = f() | {options}", {})
@@ -190,7 +199,7 @@ def test_a_cell_says_in_which_parentheses_a_keyword_belongs(name):
         parse_workflow(f"a = f() | {name}(1)", {})
 
 
-def test_a_keyword_of_released_cells_leads_to_the_spelling(cluster):
+def test_a_keyword_of_exported_cells_leads_to_the_spelling(cluster):
     with pytest.raises(TypeError, match="'limit_key' or 'rate_key'"):
         cluster.options(limit=1, key="a")
     with pytest.raises(TypeError, match="Did you mean 'retries'"):

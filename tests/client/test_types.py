@@ -14,7 +14,7 @@ from IPython.core.oinspect import Inspector
 import mpreg_lab
 from mpreg_lab import CallFuture, CallOptions, LocalCluster, MapResults
 from mpreg_lab.client.keywords import KEYWORDS, Options
-from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, RELEASED_IN_CALLS, VALUES
+from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, VALUES
 
 ROOT = Path(__file__).parents[2]
 PROGRAM = Path(__file__).with_name("typed_program.txt").read_text(encoding="utf-8")
@@ -61,7 +61,7 @@ def cluster():
 
 
 def test_type_checkers_know_exactly_the_keywords_that_calls_accept():
-    assert {*Options.__annotations__, "on_error"} == {*VALUES, *LOOP_OPTIONS, *RELEASED_IN_CALLS, "after"}
+    assert {*Options.__annotations__, "on_error"} == {*VALUES, *LOOP_OPTIONS, "after"}
 
 
 def test_shift_tab_lists_each_option_with_its_default_and_one_line(cluster):

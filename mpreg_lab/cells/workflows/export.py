@@ -37,7 +37,7 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.plan import SENT_FUNCTION, expression_of, map_steps
 from mpreg_lab.workflow.steps.blocks import AFTER, UNPACKS, body_of, without_waits
-from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption, released_in_cells
+from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption
 
 GATE = "after "
 """The beginning of the name of a step that only waits, so that others can wait for this one step."""
@@ -271,18 +271,16 @@ def _call(step: Step, texts: Sequence[str], names: set[str]) -> str:
 
 
 def _options(remaining: Iterator[str]) -> str:
-    """Return the resources and options that follow a call, in spellings that earlier releases read too."""
+    """Return the resources and options that follow a call."""
     call = ""
     if (resources := next(remaining)) != "()":
         call += f" @ {resources}"
     for name, option in _after_bars():
         value, *others = islice(remaining, len(option.values))
         keywords = zip(option.keywords.items(), others, strict=True)
-        given = [
-            f"{released_in_cells(key)}={text}" for (key, each), text in keywords if not _is_default(each.field, text)
-        ]
+        given = [f"{key}={text}" for (key, each), text in keywords if not _is_default(each.field, text)]
         if given or not _is_default(option.value.field, value):
-            call += f" | {released_in_cells(name)}({', '.join(given if option.is_switch else [value, *given])})"
+            call += f" | {name}({', '.join(given if option.is_switch else [value, *given])})"
     return call
 
 

@@ -273,7 +273,7 @@ def parse(
     """Parse the text of a cell without evaluating it.
 
     Args:
-        namespace: The variables of the notebook. Its functions take precedence over options that 0.1.0 did not have.
+        namespace: The variables of the notebook.
         assigns: Whether the variables of the cell are used after it, so that each change in place counts.
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.

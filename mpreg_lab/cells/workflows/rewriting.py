@@ -21,7 +21,7 @@ from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
-from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, option_name
+from mpreg_lab.workflow.steps.step_options import option_name
 
 from .stated_waits import Stated, without_after
 from .statements import is_call
@@ -261,7 +261,7 @@ def _is_option(value: ast.BinOp, namespace: Mapping[str, object], assigned: Coll
         return False
     match right:
         case ast.Call(func=ast.Name(id=name)) if option_name(name):
-            return follows_call or name in FIRST_OPTIONS or not (name in assigned or callable(namespace.get(name)))
+            return True
         case ast.Call(func=ast.Name(id=name)):
             return follows_call and not (name in assigned or name in namespace or hasattr(builtins, name))
     return False

@@ -14,7 +14,7 @@ import zlib
 from collections import ChainMap
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from types import CodeType, MappingProxyType, ModuleType
+from types import CodeType, FunctionType, MappingProxyType, ModuleType
 from typing import Any, Literal, NamedTuple, NoReturn, Self, cast
 
 from mpreg_lab.cells.reading.scopes import free_names, root_of
@@ -23,10 +23,10 @@ from mpreg_lab.cells.typed import dedented, look_alike
 from mpreg_lab.errors import NotationError
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
+from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
 from mpreg_lab.workflow.steps.step_options import (
-    FIRST_OPTIONS,
     STEP_OPTIONS,
     StepOption,
     cell_words,
@@ -78,7 +78,7 @@ class Source:
     """
 
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
-        self.functions = {name for name in cell_words() - FIRST_OPTIONS if callable(namespace.get(name))}
+        self.functions = {name for name in cell_words() if _is_own_function(namespace.get(name))}
         self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
         self.doubts: list[str] = []
         self.defers_annotations = False
@@ -469,16 +469,12 @@ class Line:
                     value, "only @ and | can follow the call. Put expressions with other operators in parentheses"
                 )
             raise PlainPython
-        match followers[-1:]:
-            case [(ast.BitOr(), ast.Call(func=ast.Name(id=name)) as right)] if name in self._source.functions:
-                advice = f"To combine their results, make {self._source.segment(call)} a step of its own"
-                self._doubt(right, f"after a call is the option, and not your function {name!r}. {advice}")
         return call, followers[::-1]
 
     def _split_expression(self, value: ast.expr) -> tuple[ast.expr, list[tuple[ast.operator, ast.expr]]]:
         """Same as `_split` for an expression with results, in which @ and | can also be operators of the results."""
         followers: list[tuple[ast.operator, ast.expr]] = []
-        while isinstance(value, ast.BinOp) and self._ends_with_option(value):
+        while isinstance(value, ast.BinOp) and _option_call(value) is not None:
             followers.append((value.op, value.right))
             value = value.left
         if isinstance(value, ast.BinOp) and isinstance(value.op, ast.MatMult) and are_strings(value.right):
@@ -491,31 +487,6 @@ class Line:
         if isinstance(value, ast.Name | ast.GeneratorExp):
             raise PlainPython
         return value, followers[::-1]
-
-    def _ends_with_option(self, value: ast.BinOp) -> bool:
-        """Whether an expression ends with an option, and not with a call of the user's function of that name."""
-        if (call := _option_call(value)) is None:
-            return False
-        name, left = ast.unparse(call.func), value.left
-        is_local = name in self._kinds and name not in FIRST_OPTIONS
-        if not is_local and name not in self._source.functions:
-            return True
-        if isinstance(left, ast.Name) or not _fits(STEP_OPTIONS[str(option_name(name))], call):
-            return False
-        if is_local or self._follows_option(left):
-            return True
-        self._doubt(
-            call, f"calls your function {name!r}, and is not the option. To use the option, rename your function"
-        )
-        return False
-
-    def _follows_option(self, left: ast.expr) -> bool:
-        """Whether an expression certainly ends with resources or an option, so that only options can follow."""
-        if not isinstance(left, ast.BinOp):
-            return False
-        if (call := _option_call(left)) is not None:
-            return ast.unparse(call.func) not in self._source.functions or self._follows_option(left.left)
-        return isinstance(left.op, ast.MatMult) and are_strings(left.right)
 
     def _doubt(self, call: ast.Call, message: str) -> None:
         self._source.doubts.append(f"line {call.lineno}: | {self._source.segment(call)} {message}")
@@ -546,6 +517,8 @@ class Line:
         name = option_name(word)
         if name is None:
             self._refuse(option.func, f"there is no option {word!r}. {hint_in_cell(word)}")
+        if word in self._source.functions:
+            self._doubt(option, f"is the option, and not your function {word!r}. To call that function, rename it")
         known = STEP_OPTIONS[name]
         field = known.value.field
         if field in self.options:
@@ -875,6 +848,11 @@ def _unquoted(followers: list[tuple[ast.operator, ast.expr]]) -> str | None:
     names = [right.id for _, right in found if isinstance(right, ast.Name)]
     differs = [type(op) for op, _ in found] == [ast.MatMult, *[ast.Sub] * (len(found) - 1)]
     return f'"{"-".join(names)}"' if differs and len(names) == len(found) > 1 else None
+
+
+def _is_own_function(value: object) -> bool:
+    """Whether a value is a function or class of the user, unlike `functools.cache` or `random.seed`."""
+    return isinstance(value, FunctionType | type) and not is_library(value.__module__)
 
 
 def _option_call(value: ast.BinOp) -> ast.Call | None:

@@ -21,7 +21,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.values.blocks import TableBlocks
 from mpreg_lab.values.items import Item
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.workflow.steps.step_options import RELEASED_IN_CALLS, VALUES
+from mpreg_lab.workflow.steps.step_options import VALUES
 from mpreg_lab.workflow.steps.wrappers import layers_of, wrapper
 
 from .mapping import MapResults
@@ -242,9 +242,8 @@ def _misplaced_options(function: Function, error: BaseException) -> list[str]:
     for name in keywords if isinstance(error, TypeError) else ():
         if f"unexpected keyword argument {name!r}" not in str(error):
             continue
-        option = RELEASED_IN_CALLS.get(name, name)
-        if option in LoopSettings._fields or option in VALUES:
-            return [f"apply() passes keywords to the function. For the option, write options({option}=...).apply(...)"]
+        if name in LoopSettings._fields or name in VALUES:
+            return [f"apply() passes keywords to the function. For the option, write options({name}=...).apply(...)"]
         if hint := hint_for(name):
             return [f"apply() passes keywords to the function. Its own belong in options(...).apply(...). {hint}"]
     return []

@@ -84,7 +84,7 @@ class StepOption:
     def keyword(self, word: str | None) -> OptionValue | None:
         """Return the value that a keyword in the parentheses sets, in any spelling. None: there is no such keyword."""
         for keyword, value in self.keywords.items():
-            if word in (keyword, released_in_cells(keyword)):
+            if word in (keyword, EXPORTED_WORDS.get(keyword, keyword)):
                 return value
         return None
 
@@ -297,9 +297,9 @@ VALUES = {
 }
 """The values of all options, by their spellings."""
 SPELLINGS = {value.field: keyword for keyword, value in VALUES.items()}
-"""The spelling of the option that each field of `Step` holds. The names of the fields are released keywords too."""
+"""The spelling of the option that each field of `Step` holds."""
 
-_RELEASED_IN_CELLS = {
+EXPORTED_WORDS = {
     "retries": "retry",
     "retry_on": "on",
     "limit_per_node": "per_node",
@@ -309,21 +309,18 @@ _RELEASED_IN_CELLS = {
     "cache_only": "only",
     "node": "on",
 }
-_IN_CELLS = {_RELEASED_IN_CELLS[name]: name for name in STEP_OPTIONS if name in _RELEASED_IN_CELLS}
-RELEASED_IN_CALLS = SPELLINGS | _IN_CELLS | {"per_node": "limit_per_node", "cache_ttl": "ttl"}
-"""The spelling for each released keyword of `options` and `parallel_map`."""
+"""The words that `to_notation` has written into files up to 1.5.0. The notation reads them, and nothing writes them."""
+_IN_CELLS = {word: name for name, word in EXPORTED_WORDS.items() if name in STEP_OPTIONS}
 
 LOOP_OPTIONS = ("n_jobs", "desc", "progress", "star", "threads", "share_values")
 """The options that concern a loop as a whole. A step has none of them."""
 
 
-FIRST_OPTIONS = frozenset(("retry", "timeout", "wait_for", "cache", "on"))
-"""The options of 0.1.0. Cells may use the names of all others for functions of their own, also after `|`."""
-
-
-def released_in_cells(keyword: str) -> str:
-    """Return the word for an option that the cells of every release with this option understand."""
-    return _RELEASED_IN_CELLS.get(keyword, keyword)
+def keywords_for(word: str) -> list[str]:
+    """Return the options that a word may be meant for: a field of `Step`, or an exported word."""
+    if word in SPELLINGS:
+        return [SPELLINGS[word]]
+    return [keyword for keyword, exported in EXPORTED_WORDS.items() if exported == word]
 
 
 def option_name(word: str) -> str | None:
@@ -344,7 +341,7 @@ def hint_in_cell(word: str) -> str:
         return f"In Python, it is one of parallel_map, map and apply{instead}"
     if difflib.get_close_matches(word, ["after"], 1, 0.8):
         return "Did you mean 'after'? That option is not available if the notebook has a function of this name"
-    keyword = RELEASED_IN_CALLS.get(word, word)
+    keyword = next(iter(keywords_for(word)), word)
     for name, option in STEP_OPTIONS.items():
         if keyword in option.keywords:
             return f"It is a keyword: write {signature(name)}"

@@ -731,8 +731,8 @@ def test_a_workflow_is_written_as_a_person_would():
         tuple(Group(name, (f"{name}[0]", f"{name}[1]")) for name in ("scores", "best", "pings")),
     )
     text = """\
-    rows = parse_csv('a,b') @ 'csv' | retry(3, backoff=0.2)
-    scores = [score(x0, rows['k'], by='x') @ ('b', 'gpu') | timeout(5) | on('n') for x0 in [1, 2]]
+    rows = parse_csv('a,b') @ 'csv' | retries(3, backoff=0.2)
+    scores = [score(x0, rows['k'], by='x') @ ('b', 'gpu') | timeout(5) | node('n') for x0 in [1, 2]]
     best = [best(x0.k) for x0 in scores]
     pings = [ping() for _ in [None] * 2]
     total = total([best[0], best[1]])

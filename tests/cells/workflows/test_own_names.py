@@ -1,11 +1,12 @@
-"""A function of the notebook takes precedence over an option that 0.1.0 did not have."""
+"""An option takes precedence over a function of its name. A warning says so if the user has written that function."""
 
+import functools
+import random
 import warnings
 
 import pytest
 
-from mpreg_lab import LocalCluster, parse_workflow
-from mpreg_lab.workflow.steps.step_options import FIRST_OPTIONS, STEP_OPTIONS
+from mpreg_lab import LocalCluster, NotationError, parse_workflow
 
 
 def defaults():
@@ -23,35 +24,32 @@ def parsed(line, **names):
     return workflow, [str(each.message) for each in caught]
 
 
-def test_an_expression_calls_the_function_of_the_notebook():
+@pytest.mark.parametrize(("name", "field"), [("limit", "limit"), ("timeout", "timeout_s"), ("retry", "retries")])
+def test_the_option_wins_and_a_warning_names_the_function(name, field):
+    for left in ("defaults()", "base", "base.copy()", "{**base}", 'base.copy() @ "gpu"', "defaults() | seed(1)"):
+        workflow, (message,) = parsed(f"{left} | {name}(10)", **{name: own})
+
+        assert getattr(workflow.step("query"), field) == 10, left
+        assert f"line 2: | {name}(10) is the option, and not your function {name!r}" in message
+
+
+def test_a_call_that_cannot_be_the_option_is_refused():
+    with pytest.raises(NotationError, match="expected limit"):
+        parsed("{**base} | limit(rows=10)", limit=own)
+
+
+def test_a_renamed_function_is_called():
     with LocalCluster(1) as cluster:
         cluster.register(defaults)
-        for name in sorted(STEP_OPTIONS.keys() - FIRST_OPTIONS):
-            for line in (f"base | {name}(10)", f"{{**base}} | {name}(rows=10)", f"base | {name}(10) | retry(1)"):
-                workflow, messages = parsed(line, **{name: own})
+        workflow, messages = parsed("base | limited(10)", limited=own)
 
-                assert (cluster.run(workflow)["query"], messages) == ({"sort": "date", "own": [10]}, []), line
+        assert (cluster.run(workflow)["query"], messages) == ({"sort": "date", "own": [10]}, [])
 
 
-def test_a_line_that_can_be_read_in_both_ways_says_which_one_holds():
-    expression, (calls,) = parsed("base.copy() | limit(10)", limit=own)
-    call, (is_option,) = parsed("defaults() | limit(10)", limit=own)
+def test_a_variable_or_a_function_of_a_library_needs_no_message():
+    names = {"limit": 10, "cache": functools.cache, "seed": random.seed}
 
-    assert (expression.step("query").limit, call.step("query").limit) == (None, 10)
-    assert "line 2: | limit(10) calls your function 'limit'" in calls
-    assert "is the option, and not your function 'limit'" in is_option
+    workflow, messages = parsed("base.copy() | limit(limit) | cache() | seed(1)", **names)
 
-
-@pytest.mark.parametrize(
-    ("line", "limit"),
-    [
-        ("base.copy() | limit(limit)", 10),
-        ("base.copy() | retry(1) | limit(10)", own),
-        ('base.copy() @ "gpu" | limit(10)', own),
-        ("defaults() | retry(1) | limit(10)", own),
-    ],
-)
-def test_what_can_only_be_the_option_needs_no_message(line, limit):
-    workflow, messages = parsed(line, limit=limit)
-
-    assert (workflow.step("query").limit, messages) == (10, [])
+    step = workflow.step("query")
+    assert (step.limit, step.cache, step.seed, messages) == (10, True, 1, [])

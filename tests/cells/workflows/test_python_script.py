@@ -85,7 +85,7 @@ def test_an_argument_that_contains_itself_has_no_literal():
 def test_fan_outs_over_results_are_written_in_the_notation():
     text = """
 split = split(3)
-base = (sum(split) + k) | retry(2)
+base = (sum(split) + k) | retries(2)
 wide = [train(p * 2, [1, i], z=p.x) @ 'gpu' for i, p in enumerate(split) if len(p) > k]
 more = [add(x, base) for x in [1, 2]]
 last = [f(w, w + 1) for w in wide]

@@ -168,7 +168,9 @@ def test_only_the_given_exceptions_and_their_subclasses_are_retried(cluster):
 
     assert run.results == {"Key": 2}
     assert run.record.steps["Value"].attempts == 1
-    assert cluster.options(retry=1, retry_on=(NodeLostError, OSError)).submit(fail_at_first, TimeoutError).result() == 2
+    assert (
+        cluster.options(retries=1, retry_on=(NodeLostError, OSError)).submit(fail_at_first, TimeoutError).result() == 2
+    )
 
 
 def test_a_retry_waits_as_long_as_the_service_asks(cluster):
