@@ -48,7 +48,6 @@ NOTES = (
     _STOPPED,
     r"Checking the cache: .* with all side effects\.",
     # About the data of a load test.
-    r"--each gives '\w+' the names of the columns\. ",
     r"The requests take the first [\d,]+ values of ",
     r"Only the first [\d,]+ values are prepared, and repeated\. ",
     r"Preparing [\d,]+ values takes about ",

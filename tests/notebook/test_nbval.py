@@ -110,7 +110,6 @@ LOAD = "%%mpreg_load --callers 1 --seconds 0.1 --warm-up 0"
 NOTES_OF_LOADS = [
     "%load_ext mpreg_lab\nimport itertools, random, pandas\ntable = pandas.DataFrame({'x': [1]})\n"
     "rng = random.Random(0)\ndef same(x):\n    return x",
-    f"{LOAD} --each column=table\nsame(column)",
     f"{LOAD}\nx = rng.random()",
     f"{LOAD}\nx = random.Random(1)",
     f"{LOAD}\nsame(len(table))",
@@ -122,7 +121,7 @@ NOTES_OF_LOADS = [
 def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
     notebook = execute(new_notebook(cells=[new_code_cell(cell) for cell in NOTES_OF_LOADS]), tmp_path)
     noted = [cell for cell in notebook.cells if any(output.get("name") == "stdout" for output in cell.outputs)]
-    for cell in noted:  # Earlier releases had other notes, or none.
+    for cell in noted:  # Another machine or release can have other notes, or none.
         cell.outputs = [output for output in cell.outputs if output.get("name") != "stdout"]
     nbformat.write(notebook, tmp_path / "loads.ipynb")
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
@@ -131,8 +130,8 @@ def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
-    assert len(noted) == 5
-    assert "6 passed" in ran.stdout, ran.stdout
+    assert len(noted) == 4
+    assert "5 passed" in ran.stdout, ran.stdout
 
 
 REAL_DIFFERENCES = {

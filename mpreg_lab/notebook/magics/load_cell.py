@@ -26,12 +26,12 @@ from .load_data import (
     Each,
     Values,
     arguments_with,
+    check_quotes,
     in_time,
     read_each,
     rows_of,
     side_by_side,
     values_of,
-    with_quoted_code,
 )
 from .load_messages import about_values, without_assign
 
@@ -109,7 +109,7 @@ class LoadCell(NamedTuple):
         plan = load_plan(callers, rates, seconds, warm_up, timeout, limits_in(expect or ()), requests)
         notebook = self.notebook
         options = WorkflowOptions(notebook, name, cluster=cluster, no_assign=True, keep="returned")
-        given = {option.variable: values_of(option, notebook.names, self.text) for option in each or ()}
+        given = {option.variable: values_of(option, notebook.names) for option in each or ()}
         target, work = self._work(options, given, plan)
 
         def show(test: LoadTest) -> Callable[[LoadResult], object]:
@@ -136,7 +136,6 @@ class LoadCell(NamedTuple):
 
         names, values = self.notebook.names, {variable: each.items for variable, each in given.items()}
         for each in given.values():
-            self._say(each.of_columns)
             self._say(each.left_out)
         variables = side_by_side(values) if values else iter([{}])
         with _restoring(names, values):
@@ -212,9 +211,10 @@ def _rate(text: str) -> float | str:
 
 class _LoadCommand(Command):
     def words(self, line: str) -> list[str]:
-        """Also accept levels with commas, and code with quotes after `--each`."""
+        """Also accept levels with commas."""
         line = _LEVELS.sub(lambda found: f"{found[1]} {found[2].replace(',', ' ')}", typed_line(self.magic, line))
-        return super().words(with_quoted_code(line))
+        check_quotes(line)
+        return super().words(line)
 
 
 LOAD = _LoadCommand(

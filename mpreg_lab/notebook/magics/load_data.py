@@ -6,24 +6,18 @@ import argparse
 import ast
 import math
 import re
-import shlex
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence, Sized
-from contextlib import suppress
 from itertools import islice
-from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.cells.reading.objects import definition_of
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
-from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
-from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.containers import find
 
 MAGIC = "%%mpreg_load"
@@ -40,8 +34,7 @@ ARGUMENTS_S = 5.0
 BUILDS_S = 30.0
 """The longest preparation. That of arguments is shorter, because it can fill a gigabyte in a second."""
 
-_STRING = re.compile(r""""(?:\\.|[^"\\])*"|'(?:\\.|[^'\\])*'""")
-_EACH = re.compile(rf"""{_STRING.pattern}|(?<!\S)--each(?:=|\s+)\w+=(?=[^\s"'])""")
+_INNER_QUOTE = re.compile(r"""(?<!\S)--each(?:=|\s+)\w+=[^\s"']+["']""")
 _LAZY = (ast.Lambda, ast.GeneratorExp, ast.ListComp, ast.SetComp, ast.DictComp, ast.NamedExpr, ast.Starred)
 
 
@@ -60,34 +53,13 @@ def read_each(text: str) -> Each:
     return Each(identifier(variable.strip()), code.strip())
 
 
-def with_quoted_code(line: str) -> str:
-    """Quote the expression of each `--each`, so that it keeps its own quotes and the spaces in its brackets.
-
-    One that begins with a quote is a word of a shell, as in `row="[1, 2]"`.
-    """
-    position = 0
-    while (found := _EACH.search(line, position)) is not None:
-        position = found.end()
-        if found[0].startswith("--each") and (end := _end_of_code(line, position)) is not None:
-            quoted = shlex.quote(line[position:end])
-            line, position = line[:position] + quoted + line[end:], position + len(quoted)
-    return line
-
-
-def _end_of_code(line: str, position: int) -> int | None:
-    """Return None unless an expression of Python begins here."""
-    start, depth = position, 0
-    while position < len(line) and (depth or not line[position].isspace()):
-        if (string := _STRING.match(line, position)) is not None:
-            position = string.end()
-            continue
-        depth += (line[position] in "([{") - (line[position] in ")]}")
-        position += 1
-    try:
-        parsing.parse_expression(line[start:position])
-    except (SyntaxError, ValueError):
-        return None
-    return position
+def check_quotes(line: str) -> None:
+    """Raise MagicError for `--each x=table["x"]`. Its word would lose the quotes, and so select by a variable `x`."""
+    if _INNER_QUOTE.search(line):
+        raise MagicError(
+            f"{MAGIC}: --each would lose the quotes inside its expression, as in a shell. Quote the whole word: "
+            """--each "size=table['size']\""""
+        )
 
 
 class Values(NamedTuple):
@@ -95,125 +67,28 @@ class Values(NamedTuple):
 
     Attributes:
         left_out: A message, if there are more.
-        of_columns: A message, if they are the names of a table's columns.
     """
 
     items: list[object]
     left_out: str
-    of_columns: str
 
 
-def values_of(each: Each, names: dict[str, Any], cell: str) -> Values:
-    """Return the values of an option for the text of a cell."""
+def values_of(each: Each, names: dict[str, Any]) -> Values:
+    """Return the values of an option. A table gives its rows."""
     try:
-        given = _evaluated(each.code, names)
-        # Python iterates over the columns of a pandas table, and programs for 1.4.0 rely on that.
-        gives_columns = _kind_of_table(given)[0] == "pandas" and not _asks_for_rows(each.variable, cell, names)
-        values = _listed(given.columns if gives_columns else given)
+        values = _listed(eval(each.code, names))  # noqa: S307  # The user's own expression, in their own notebook.
     except Exception as error:  # noqa: BLE001  # The user's expression may raise anything.
         raise MagicError(f"{MAGIC}: --each cannot list {each.code}: {type(error).__name__}: {error}") from None
     if not values:
         raise MagicError(f"{MAGIC}: --each needs at least one value, but {each.code} has none")
-    left_out = of_columns = ""
+    left_out = ""
     if values[-1] is _MORE:
         values.pop()
         left_out = f"The requests take the first {len(values):,} values of {each.code} in turn."
-    if gives_columns:
-        advice = f"For the rows, write {each.code}.to_dict('records')"
-        of_columns = f"--each gives {each.variable!r} the names of the columns. {advice}"
-    return Values(values, left_out, of_columns)
+    return Values(values, left_out)
 
 
 _MORE = object()
-_ONLY_OF_ROWS = frozenset(dir(dict)) - frozenset(dir(str))
-
-
-def _evaluated(code: str, names: dict[str, Any]) -> Any:
-    # This evaluates the user's own expression in their own notebook.
-    try:
-        return eval(code, names)  # noqa: S307
-    except (LookupError, TypeError):
-        # A shell's quotes around those of Python, as in `table["'text'"]`, are accepted too.
-        with suppress(Exception):
-            (word,) = shlex.split(code)
-            if word != code and _STRING.search(word):
-                return eval(word, names)  # noqa: S307
-        raise
-
-
-def _asks_for_rows(variable: str, cell: str, names: Mapping[str, Any]) -> bool:
-    """Whether the variable is named as a row, or a cell or its functions use it as one."""
-    if variable.rpartition("_")[2] in ("row", "record"):
-        return True
-    try:
-        return _is_row(variable, parsing.parse_module(cell), names, set())
-    except SyntaxError:
-        return False
-
-
-def _is_row(variable: str, code: ast.AST, names: Mapping[str, Any], seen: set[tuple[object, str]]) -> bool:
-    """Whether some code needs the variable to be a row, or passes it to such code."""
-    if _binds_again(variable, code):
-        return False
-    for node in ast.walk(code):
-        if _used_as_row(node) == variable:
-            return True
-        if not isinstance(node, ast.Call):
-            continue
-        arguments = [*enumerate(node.args), *((keyword.arg, keyword.value) for keyword in node.keywords)]
-        function, bound = _function_of(node.func, names)
-        if type(function) is not FunctionType or is_library(function.__module__):
-            continue
-        parameters = dict(enumerate(function.__code__.co_varnames[bound : function.__code__.co_argcount]))
-        for slot in [slot for slot, each in arguments if getattr(each, "id", "") == variable]:
-            parameter = parameters.get(slot) if isinstance(slot, int) else slot
-            if parameter is None or (function, parameter) in seen:
-                continue
-            seen.add((function, parameter))
-            definition = definition_of(function.__code__, function.__code__.co_filename)
-            if definition is not None and _is_row(parameter, definition, function.__globals__, seen):
-                return True
-    return False
-
-
-def _binds_again(variable: str, code: ast.AST) -> bool:
-    """Whether a name can mean something else in some code, as after `column = table[column]`, or in a lambda."""
-    own_parameters = list(ast.iter_child_nodes(code.args)) if hasattr(code, "args") else []
-    for node in ast.walk(code):
-        if isinstance(node, ast.Name) and isinstance(node.ctx, ast.Store) and node.id == variable:
-            return True
-        if isinstance(node, ast.arg) and node.arg == variable and node not in own_parameters:
-            return True
-    return False
-
-
-def _used_as_row(node: ast.AST) -> str | None:
-    """Return the variable in `row["x"]`, `row.items()`, `f(**row)` or `DataFrame([row])`.
-
-    Not in `name[i]` or `Series(name)`, which also work with the name of a column.
-    """
-    match node:
-        case ast.Subscript(ast.Name(variable), ast.Constant(str()) | ast.JoinedStr()):
-            return variable
-        case ast.keyword(None, ast.Name(variable)):
-            return variable
-        case ast.Attribute(ast.Name(variable), method) if method in _ONLY_OF_ROWS:
-            return variable
-        case ast.Call(ast.Name("DataFrame") | ast.Attribute(attr="DataFrame"), [ast.List([ast.Name(variable)]), *_]):
-            return variable
-    return None
-
-
-def _function_of(called: ast.expr, names: Mapping[str, Any]) -> tuple[object, int]:
-    """Return the function below the decorator of `f` or `owner.f`, and how many of its parameters are bound."""
-    if isinstance(called, ast.Attribute):
-        function = attribute_of(names.get(getattr(called.value, "id", "")), called.attr)
-    else:
-        function = names.get(getattr(called, "id", ""))
-    bound = 0
-    if isinstance(function, MethodType):
-        function, bound = function.__func__, 1
-    return attribute_of(function, "__wrapped__", function), bound
 
 
 def _listed(given: Any) -> list[object]:

@@ -75,13 +75,12 @@ def test_each_takes_data_as_people_have_it(shell, names):
     run(shell, "table, other, arrow = pandas.DataFrame(data), polars.DataFrame(data), pyarrow.table(data)")
     rows = [{"x": 1, "y": 0.5}, {"x": 2, "y": 1.5}]
     for options, argument, expected in [
-        *[(f"--each row={each}", "row", rows) for each in ("table", "other", "arrow", "table.to_dict('records')")],
-        ('--each row=table["x"]', "row", [1, 2]),
-        ("--each=row=table['x']", "row", [1, 2]),
-        ("""--each row=table["'x'"]""", "row", [1, 2]),
+        *[(f"--each row={each}", "row", rows) for each in ("table", "other", "arrow")],
+        ("""--each "row=table.to_dict('records')" """, "row", rows),
+        ("""--each=row='table["x"]'""", "row", [1, 2]),
         ("""--each "row=table['x']" """, "row", [1, 2]),
         ('--each row="[1, 2]"', "row", [1, 2]),
-        ('--each row=["a b", "# c"]', "row.upper()", ["A B", "# C"]),
+        ("""--each 'row=["a b", "# c"]'""", "row.upper()", ["A B", "# C"]),
         ("--each row=table", 'row["x"] + row["y"]', [1.5, 3.5]),
         ("--each a=[1,2] --each b='[5]'", "(a, b)", [(1, 5), (2, 5)]),
         ("--each row=itertools.count(7)", "row", [7, 8]),
@@ -132,115 +131,18 @@ def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
     assert ["the first 3 values of range" in each for each in said] == [False, True]
 
 
-def test_a_table_gives_its_columns_to_a_cell_that_selects_them(shell, names):
+def test_a_table_gives_its_rows_whatever_the_variable_is_called(shell, names):
     run(shell, "import pandas\ntable = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})")
-    run(
-        shell,
-        "def last(data, column): return int(data[column].iloc[-1])\ndef via(name): return last(table, column=name)",
-    )
-    run(shell, "def total(row): return row['x'] + row['y']")
-    run(shell, "import functools\n@functools.cache\ndef first(name): return int(table[name][0])")
-    run(shell, "class Profile:\n    def top(self, name): return int(table[name].max())\nprofile = Profile()")
-    run(shell, "def got(data, name): return int(data.get(name).sum())")
-    for argument, expected in [
-        ("table[each][1]", [2, 4]),
-        ("last(table, each)", [2, 4]),
-        ("via(each)", [2, 4]),
-        ("int(table.sort_values(each).x.iloc[0])", [1, 1]),
-        ("int(table.nlargest(1, each).y.iloc[0])", [4, 4]),
-        ("int(getattr(table, each).sum())", [3, 7]),
-        ("first(each)", [1, 3]),
-        ("profile.top(each)", [2, 4]),
-        ("got(table, each)", [3, 7]),
-        ("len(table.query(f'{each} > 1'))", [1, 2]),
-        ("each.upper()", ["X", "Y"]),
-        ("each.get('x')", [1, 2]),
-        ("total(each)", [4, 6]),
-        ("table.loc[1, each]", [2, 4]),
-        ("table['y'][each['x'] - 1]", [3, 4]),
+    for each, argument, expected in [
+        ("name=table", "name", [{"x": 1, "y": 3}, {"x": 2, "y": 4}]),
+        ("column=table", "sum(dict(column).values())", [4, 6]),
+        ("row=table.columns", "int(table[row].sum())", [3, 7]),
     ]:
         names["seen"].clear()
 
-        error, _ = attempt(shell, f"{COUNTED} 2 --each each=table\npredict({argument})")
+        error, _ = attempt(shell, f"{COUNTED} 2 --each {each}\npredict({argument})")
 
-        assert (error, names["seen"]) == (None, expected), argument
-
-
-TABLE = """
-import pandas
-table = pandas.DataFrame({'x': [1, 2], 'y': [3, 4]})
-def renamed(name): return name + '_mean'
-def dummies(name): return list(pandas.get_dummies(table, columns=[name]))[0]
-def like(frame, name): return int(frame.filter(like=name).sum().sum())
-def replaced(column):
-    column = table[column]
-    return int(column.values.sum())
-def hidden(x): return int(table[x].sum() + table.apply(lambda x: x['x'], axis=1).sum())
-def total(x, y): return x + y
-def scored(item): return {f"score of {item}": item['x'] + item['y']}.popitem()[1]
-class Model:
-    def score(self, item): return int(pandas.DataFrame([item]).sum().sum())
-model = Model()
-"""
-COLUMNS = "--each gives '{}' the names of the columns. For the rows, write table.to_dict('records')"
-
-
-@pytest.mark.parametrize(
-    ("variable", "argument", "expected"),
-    [
-        ("each", "each", ["x", "y"]),
-        ("each", "each + '_mean'", ["x_mean", "y_mean"]),
-        ("each", "renamed(each)", ["x_mean", "y_mean"]),
-        ("each", "dummies(each)", ["y", "x"]),
-        ("each", "like(table, each)", [3, 7]),
-        ("each", "each[0] + each[-1] + each[:3]", ["xxx", "yyy"]),
-        ("each", "replaced(each)", [3, 7]),
-        ("each", "hidden(each)", [6, 10]),
-        ("each", "''.join([each[i] for i in range(len(each))])", ["x", "y"]),
-        ("each", "pandas.Series([each]).str.upper().item()", ["X", "Y"]),
-        ("each", "pandas.Series(each).item()", ["x", "y"]),
-        ("growth", "growth", ["x", "y"]),
-    ],
-)
-def test_a_table_says_that_it_gives_its_columns_if_nothing_asks_for_rows(shell, names, variable, argument, expected):
-    run(shell, TABLE)
-
-    error, said = attempt(shell, f"{COUNTED} 2 --each {variable}=table\npredict({argument})")
-
-    assert (error, names["seen"]) == (None, expected)
-    assert said.count(COLUMNS.format(variable)) == 1
-
-
-@pytest.mark.parametrize(
-    ("variable", "argument"),
-    [
-        ("each", "total(**each)"),
-        ("each", "sum(each.values())"),
-        ("each", "each['x'] + each['y']"),
-        ("row", "sum(row[name] for name in 'xy')"),
-        ("row", "int(pandas.Series(row).sum())"),
-        ("each", "scored(each)"),
-        ("each", "model.score(item=each)"),
-        ("row", "sum(dict(row).values())"),
-        ("test_record", "sum(dict(test_record).values())"),
-    ],
-)
-def test_a_table_gives_its_rows_to_code_that_asks_for_them(shell, names, variable, argument):
-    run(shell, TABLE)
-
-    error, said = attempt(shell, f"{COUNTED} 2 --each {variable}=table\npredict({argument})")
-
-    assert (error, names["seen"]) == (None, [4, 6])
-    assert "columns" not in said
-
-
-def test_columns_are_named_also_if_the_cell_then_fails(shell, names):
-    run(shell, TABLE)
-
-    error, said = attempt(shell, f"{COUNTED} 2 --each each=table\npredict(dict(each))")
-
-    assert error is not None
-    assert COLUMNS.format("each") in said
+        assert (error, names["seen"]) == (None, expected), each
 
 
 def test_calls_in_arguments_run_for_each_value_and_see_it(shell, names):
@@ -390,8 +292,10 @@ def test_a_bad_cell_is_refused_before_any_load(shell, names):
         ("--duration=5s", "predict(1)", MagicError, "Did you mean --seconds?"),
         ("--rate auto 5", "predict(1)", MagicError, "either auto or numbers"),
         ('--rate auto --faults "kill back"', "predict(1)", InvalidLoadError, "same cluster for each probe"),
-        ("--each row=[{'x':1},{}]", "predict(row['x'])", MagicError, "fail for value 2 of --each: KeyError"),
+        ("""--each "row=[{'x':1},{}]" """, "predict(row['x'])", MagicError, "fail for value 2 of --each: KeyError"),
         ("--expect p95", "predict(1)", InvalidLoadError, "not a limit"),
+        ("--each row=rows[0]['x']", "predict(row)", MagicError, "Quote the whole word"),
+        ('--each=row=rows[0]["x"]', "predict(row)", MagicError, "Quote the whole word"),
         ("--each row", "predict(row)", MagicError, "such as row=rows"),
         ("--each row=[]", "predict(row)", MagicError, "has none"),
         ("--each row=3", "predict(row)", MagicError, "cannot list 3"),
