@@ -24,11 +24,6 @@ class LoggedLine(NamedTuple):
     code: str
     why: str
 
-    @property
-    def stages(self) -> str:
-        """The name of `parts` in 1.1.0 and earlier releases."""
-        return self.parts
-
 
 StagedLine = LoggedLine
 """Its name in the records that 1.1.0 and earlier releases have pickled."""

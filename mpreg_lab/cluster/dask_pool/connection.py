@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import functools
 import hashlib
-import importlib.util
 import sys
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -340,7 +339,7 @@ def is_in_process(address: str) -> bool:
 
 @functools.cache
 def _needs() -> dict[str, str]:
-    libraries = {name: "" for name in host.LIBRARIES if importlib.util.find_spec(name) is not None}
+    libraries = dict.fromkeys(host.LIBRARIES, "")
     return {**host.environment(), **libraries, host.PACKAGE: host.digest_of(_PACKAGE)}
 
 

@@ -160,7 +160,7 @@ def _pools(_modules: int) -> list[tuple[str, Any]]:
     """Return the loaded libraries with their variables. That takes milliseconds, so it is only done after imports."""
     try:
         import threadpoolctl
-    except ModuleNotFoundError:  # The environment was set up for an earlier version of this package.
+    except ModuleNotFoundError:  # A browser has none, and a Dask worker need not have it.
         return []
     pools = threadpoolctl.ThreadpoolController().lib_controllers
     return [(_BY_API[pool.internal_api], pool) for pool in pools if pool.internal_api in _BY_API]

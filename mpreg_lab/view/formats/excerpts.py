@@ -65,7 +65,7 @@ class Excerpt(msgspec.Struct, frozen=True):
         row_count: The number of all rows that match, if `preview` has a page of them.
         types, spreads: For each column of `preview`, if it has any.
         image, html, height_px, note: See `Rendered`.
-        can_select: Whether it has followed the query. Other values than tables, and nodes of 1.0.0, do not.
+        can_select: Whether it has followed the query. Other values than tables do not.
         export: The answer to a query with a target.
     """
 
@@ -118,7 +118,7 @@ def to_plain(excerpt: Excerpt) -> dict[str, object]:
 
 
 def from_reply(reply: object, first_row: int, count: int, query: str = "") -> Excerpt:
-    """Return the excerpt that a node has sent. Stores and earlier releases send the whole value instead."""
+    """Return the excerpt that a node has sent. A store sends the whole value instead."""
     if type(reply) is dict and _MARK in reply:
         return msgspec.convert(reply[_MARK], Excerpt)
     return excerpt_of(reply, first_row, count, query)

@@ -275,12 +275,3 @@ def test_exceptions_are_compared_and_copied_alike_after_dask_has_registered_them
 
     assert before == fingerprint(SlottedError(1)).digest != fingerprint(SlottedError(2)).digest
     assert (copied([SlottedError(1)])[0].code, str(copied([SlottedError(1)])[0])) == (1, "code True")
-
-
-def test_values_are_compared_without_xxhash_too():
-    script = (
-        "import sys\nsys.modules['xxhash'] = None\nfrom mpreg_lab.values.comparing.fingerprint import fingerprint\n"
-        "print(len({fingerprint(value).digest for value in ([1], [1], [2], {1: bytearray(9)})}))"
-    )
-
-    assert subprocess.check_output([sys.executable, "-c", script], cwd=Path(__file__).parents[3], text=True) == "3\n"
