@@ -35,7 +35,7 @@ NOTES = (
     r"line \d+: the items .*, so they are one step",
     IN_NOTEBOOK,
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
-    # A warning about the call of a step. Earlier releases placed it in this package, and so showed it less often.
+    # A warning about the call of a step. Its place decides how often Python shows it.
     rf"(?:{OWN_PLACE}|<workflow>:[^:\n]+): .*\n(?:\S.*\n)*?  ",
     # What depends on the cache, or on the cells that have run before.
     r"not cached: (?:the step appends to |.* changed while the step ran)",
@@ -87,7 +87,7 @@ def without_messages(
     warnings = [(output, reworded(text)) for output in new for text in _warnings([output])]
     if warnings:
         saved = [changed(each, text=reworded(each["text"])) if "text" in each else each for each in saved]
-    # Earlier releases have printed the warnings that are highlighted, and so do cells that redirect their output.
+    # A kernel under nbval prints the warnings that are highlighted, and so does a cell that redirects its output.
     known = "\n".join([*map(reworded, _warnings(saved)), *(output.get("text", "") for output in saved)])
     added = [output for output, text in warnings if text not in known and not _is_note(output)]
     return [*_without(new, _warnings(saved)), *added], _without(saved, [text for _, text in warnings])

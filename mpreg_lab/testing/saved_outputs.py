@@ -1,4 +1,4 @@
-"""What nbval compares, so that a notebook passes however long its cells took, and whichever release has saved it.
+"""What nbval compares, so that a notebook passes however long its cells took, also if the last release has saved it.
 
 Prints, displays, values and errors are compared. The view of a run is reduced to its results and errors. A sanitize
 file that knows the markup of views asks for their steps too. The pytest plugin applies all this before that file.
@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
-from html import unescape
 from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
@@ -24,7 +23,6 @@ from .saved_messages import (
     without_messages,
     without_python_warnings,
 )
-from .saved_prints import is_same_in_view, is_same_table, prints_progress, with_cut_tables, with_overwritten_lines
 from .saved_views import (
     ADDED,
     FIRST_LINE,
@@ -43,13 +41,6 @@ PATTERNS = {
     r'(<span class="mpreg-timing")[^>]*>[^<]*</span>': r"\1></span>",
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
-    # Commands that the help of earlier releases lacks.
-    r"  graph +Draw the (?:workflow )?cells.*\n": "",
-    r"%%mpreg_load +runs the workflow.*\n": "",
-    # The setting `graph` and the flags for it, which they lack too.
-    r"(?m)^ *graph +(?:o(?:n|ff) +off\b|whether parallel cells ).*\n": "",
-    r" *<tr>\s*<th>graph</th>\s*<td>o(?:n|ff)<(?s:.*?)</tr>\n": "",
-    r"  --graph +Show the lines of the cell(?s:.*?)the cell fails\n": "",
     # The place of a warning. The release decides whether its line is a step, or runs in the notebook.
     r"<(?:cell|workflow) [0-9a-f]{8}>(?=:\d+: )": "<workflow>",
     # Which node gets a step depends on which one was free.
@@ -58,21 +49,10 @@ PATTERNS = {
     FIRST_LINE: r"\1",
     # The steps of a comparison are sorted by their times.
     r'(<div class="mpreg-comparison">.*?)<details><summary>Steps</summary>.*?</details>': r"\1",
-    # Comparisons of earlier releases lack it.
-    r"( in both(?:, [\d,]+ [a-z ]+)*); [\d,]+ results? changed": r"\1",
-    # Messages whose words have changed.
-    r"replaced by (?:'<left out>'|&#x27;&lt;left out&gt;&#x27;)": "left out",
-    r" \(sent function\)(?= on node )": "",
-    r"Node \S+ had it, but is gone\. ": "",
-    r"\. Nodes? \S+(?:, \S+)* could run it, but \w+ dead, stopped or cut off\. .*?its (?:links|connection)": "",
-    r"(no node has a function \S+\.|which is not in the cluster\.) [^<\n]*": r"\1",
-    r"\. Keywords go to the function\. For the option, .*? to the Step": "",
-    r"(?<=restart it) where the cluster was started(?=: cluster)|(?<=coordinated the run has ended) \(\S+\)": "",
+    # Whether the message has the name of the node depends on how its end was noticed.
+    r"(?<=coordinated the run has ended) \(\S+\)": "",
+    # The lines that a message names depend on the division of their cell.
     r"\b(?:line \d+|lines [\d, ]+(?: are one step, which)?)(?= has (?:left a fig|a cached|changed a copy)|: in Py)": "",
-    r"(belongs to a workflow cell, and is not a variable\.) To use it, .*": r"\1",
-    r"(has not come back from its node\.) Run the cell [^<\n]*": r"\1",
-    r"(?<=the items of their inner loops)\. To run them at once, use more nodes with slots=1": "",
-    r"(characters\. To see all output): .*": r"\1",
 }
 """Regular expressions and their replacements."""
 
@@ -86,8 +66,6 @@ _PARALLEL = re.compile(r"^\s*%%mpreg_parallel\b", re.MULTILINE)
 _ON_NOTEBOOK = '<span class="mpreg-timing">notebook</span>'
 """The node of the lines in the graph of a parallel cell."""
 _IN_PROGRESS = re.compile(r"\d of [\d,]+ done")
-_INTERNAL_NAME = re.compile(r"\bsent function\b|step (?:'|&#x27;)each |steps failed: (.*, )?each ")
-"""Names that the errors of earlier releases have in place of the user's words."""
 
 
 @dataclass(frozen=True)
@@ -125,12 +103,7 @@ class CellComparison:
         has_raised = any(output["output_type"] == "error" for output in new)
         for (output, view), (_, earlier) in zip(new_views, saved_views, strict=False):
             self._reduce(view, earlier, _hints_of(output), has_raised=has_raised, is_divided=has_lines_in_notebook)
-            _match_errors(view, earlier)
-            _match_tables(view, earlier)
-        if any(_INTERNAL_NAME.search(output.get("evalue", "")) for output in saved):
-            new, saved = _without_error_texts(new), _without_error_texts(saved)
-        new = self._with_saved_prints(new, saved, [_hints_of(output) for output, _ in new_views])
-        new = _with_saved_progress(_with_saved_tables(new, saved), saved)
+            _match_failed_items(view, earlier)
         # Views come last, because that of a slow run takes the place of its progress line, above other outputs.
         for outputs, views in ((new, new_views), (saved, saved_views)):
             for output, view in views:
@@ -142,29 +115,10 @@ class CellComparison:
     def _compares_steps(self) -> bool:
         return any("mpreg-timing" in pattern and pattern not in PATTERNS for pattern in self.patterns)
 
-    def _with_saved_prints(
-        self, new: Sequence[Output], saved: Sequence[Output], hints: Sequence[Mapping[str, Any] | None]
-    ) -> list[Output]:
-        """Return the new outputs with the tables and progress lines of steps as earlier releases have saved them."""
-        progress = {line for each in hints if each for line in each.get("progress", ())}
-        # nbval has already applied the carriage returns. Without a view, only the code shows that there were any.
-        is_unknown = not any(hints) and any(map(prints_progress, self.sources))
-        texts = {output.get("name"): output["text"] for output in saved if "text" in output}
-        outputs = list(new)
-        for position, output in enumerate(new):
-            if "text" in output:
-                earlier = texts.get(output.get("name"), "")
-                text = with_cut_tables(output["text"], earlier)
-                text = with_overwritten_lines(text, earlier, None if is_unknown else progress)
-                outputs[position] = changed(output, text=text)
-        return outputs
-
     def _is_own(self, output: Output) -> bool:
         """Whether an output is a view, a message or an error of this package. A plain cell can show a run."""
         view = read_view(output.get("data", {}))
-        if view is not None or has_own_output([output]) or self._is_for_watching(output, view):
-            return True
-        return bool(_INTERNAL_NAME.search(output.get("evalue", "")))
+        return view is not None or has_own_output([output]) or self._is_for_watching(output, view)
 
     def _split(self, outputs: Sequence[Output]) -> tuple[list[Output], list[tuple[Output, SavedView]]]:
         """Return the ordinary outputs, and the views of runs. Leave out what only lets the user watch."""
@@ -222,9 +176,6 @@ class CellComparison:
             if has_raised:  # A joined step stops at its first error.
                 new.errors = saved.errors = set()
                 new.failed_items = saved.failed_items = {}
-        # 1.0.0 did not show the results that a cell only assigns if one of its lines waits for another.
-        has_more_results = hints["shows_results_after_wait"] and new.results.keys() > saved.results.keys()
-        if is_divided or has_more_results:
             common = [name for name in saved.results if name in new.results]
             for view in (new, saved):
                 view.results = {name: view.results[name] for name in common}
@@ -247,66 +198,8 @@ def _hints_of(output: Output) -> Mapping[str, Any] | None:
     return hints
 
 
-def _match_errors(new: SavedView, saved: SavedView) -> None:
-    """Keep the failed items of the lines that both views have. Of reworded errors, keep only the types."""
-    is_reworded = any(map(_INTERNAL_NAME.search, saved.errors))
-    common = [name for name, text in saved.failed_items.items() if not _INTERNAL_NAME.search(text)]
-    common = [name for name in common if name in new.failed_items]
+def _match_failed_items(new: SavedView, saved: SavedView) -> None:
+    """Keep the failed items of the lines that both views have."""
+    common = [name for name in saved.failed_items if name in new.failed_items]
     for view in (new, saved):
         view.failed_items = {name: view.failed_items[name] for name in common}
-        if is_reworded:
-            view.errors = {error.partition(":")[0] for error in view.errors}
-
-
-def _match_tables(new: SavedView, saved: SavedView) -> None:
-    """Give the prints in a new view their saved form, if they differ only in the columns that it has left out."""
-    for position, (text, earlier) in enumerate(zip(new.printed, saved.printed, strict=False)):
-        shown = _prints_in(text, new.mime_type)
-        wanted = _prints_in(earlier, saved.mime_type)
-        if len(shown) == len(wanted) and all(map(is_same_in_view, shown, wanted)):
-            new.printed[position] = earlier
-
-
-def _prints_in(text: str, mime_type: str) -> list[str]:
-    """Return the prints of a view without its markup, or without its indentation."""
-    if mime_type == "text/html":
-        return [unescape(part) for part in re.split(r"<[^>]*>", text)]
-    return [re.sub(r"(?m)^  ", "", text)]
-
-
-def _without_error_texts(outputs: Sequence[Output]) -> list[Output]:
-    """Return the outputs without the messages of errors, except the number of failed steps."""
-    return [
-        changed(output, evalue="".join(re.findall(r"^\d+ steps failed", output["evalue"])))
-        if "evalue" in output
-        else output
-        for output in outputs
-    ]
-
-
-def _with_saved_tables(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:
-    """Return the new outputs with the saved forms of the wide tables that they display."""
-    earlier = iter([output["data"] for output in saved if output["output_type"] == "display_data"])
-    outputs = []
-    for output in new:
-        data: dict[str, Any] = next(earlier, {}) if output["output_type"] == "display_data" else {}
-        is_cut = " columns]" in data.get("text/plain", "") + output.get("data", {}).get("text/plain", "")
-        is_same = is_cut and is_same_table(output["data"].get("text/html", ""), data.get("text/html", ""))
-        outputs.append(changed(output, data=data) if is_same else output)
-    return outputs
-
-
-def _with_saved_progress(new: Sequence[Output], saved: Sequence[Output]) -> list[Output]:
-    """Return the new outputs with a final progress line as earlier releases have saved it.
-
-    These left out its carriage return and its padding, so it followed the lines that it overwrites.
-    """
-    texts = {output.get("name"): output["text"] for output in saved if "text" in output}
-    outputs = []
-    for output in new:
-        ended, newline, last = output.get("text", "").rpartition("\n")
-        earlier = texts.get(output.get("name"), "").rpartition("\n")[2]
-        shown = last.rstrip("\r ").rpartition("\r")[2]
-        is_same = shown and (earlier == shown or ("\r" in last and earlier.endswith(shown)))
-        outputs.append(changed(output, text=ended + newline + earlier) if is_same else output)
-    return outputs

@@ -25,7 +25,7 @@ _COUNTS = re.compile(
 )
 _ITEM = re.compile(r"(?P<line>.*?)\[\d*\](?: \(.*)?")
 _ITEM_OF_STAGE = re.compile(r".+ for (?:item \d+|(?![^=]* in )[^=]+=.*)")
-"""Such as `clean(df) for f=geneva.csv`. In 1.1.0, it was `each df (2)[6] (geneva.csv)`."""
+"""Such as `clean(df) for f=geneva.csv`."""
 _COMPREHENSION = re.compile(r"[\[({].* for .*")
 _CALL = re.compile(r"(?!(?:for|while|with|if|try)\b).*\(.*")
 _MAGIC = re.compile(r"^([ \t]*)(?:\w+ *= *)?(?:%%?[a-z]|!(?!=)).*", re.MULTILINE)
@@ -114,11 +114,6 @@ def is_divided_differently(new: SavedView, saved: SavedView) -> bool:
     saved_names = set(map(_line_of, saved.rows))
     unmatched = new_names ^ saved_names
     if any(name.endswith(" …") for name in unmatched):
-        return True
-    # If a bare call was read as a change of `v`, the step `v` was an earlier version, with its code as its name.
-    versions = {name.partition(" = ")[0] for name in saved_names - new_names if " = " in name}
-    calls = " ".join(row.name for row in saved.rows if row.name in new_names and row.function[:20] == row.name[:20])
-    if any(re.search(rf"\({re.escape(name)}\b", calls) for name in versions & (new_names - saved_names)):
         return True
     # A joined step can keep its name although it has lost a line. `for x in xs: …` is usually one statement.
     return bool(unmatched) and any(name.endswith(" …") and not name.endswith(": …") for name in saved_names)
@@ -237,9 +232,7 @@ def _match_rows(view: SavedView, other: SavedView) -> None:
             continue
         # `train([load(n) for n in names])` has the function `train`, or else its whole text.
         has_loop = bool(re.search(r"\bfor |\bmap\(|…$", row.function))
-        # So has a bare call, if a release has read it as a change of its argument.
-        is_bare_call = row.function.startswith(f"{partner.function}(")
-        if is_bare_call or (has_loop and partner.function in row.function):
+        if has_loop and partner.function in row.function:
             row.function, row.attempts = partner.function, partner.attempts
         if partner.state in states_of_stages and _STATE_OF_OWNER.get(partner.state) == row.state:
             row.state, row.attempts = partner.state, partner.attempts

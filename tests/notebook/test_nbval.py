@@ -1,4 +1,4 @@
-"""A notebook passes nbval however long its cells wait, and whichever release has saved it."""
+"""A notebook passes nbval however long its cells wait, and also if the last release has saved it."""
 
 import os
 import re
@@ -11,7 +11,7 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
-from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently, leave_out_stages
+from mpreg_lab.testing.saved_views import Row, SavedView, leave_out_stages
 from scripts.notebooks import SHOWS_PROGRESS, execute
 
 ROOT = Path(__file__).parents[2]
@@ -88,7 +88,7 @@ CHANGED_OUTPUTS = [
 
 
 @pytest.mark.slow
-def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(tmp_path: Path):
+def test_a_notebook_passes_whether_this_release_or_the_last_one_has_saved_it(tmp_path: Path):
     notebook = new_notebook(cells=[new_code_cell(cell) for cell in CHANGED_OUTPUTS])
     notebook.cells[4].metadata["tags"] = ["raises-exception"]
     text = nbformat.writes(execute(notebook, tmp_path))
@@ -103,7 +103,7 @@ def test_a_notebook_passes_whether_this_release_or_an_earlier_one_has_saved_it(t
 
     for new in ("figures are missing here", "move its import", "had no effect", "mpreg-added"):
         assert new in text
-    assert "60 passed" in ran.stdout, ran.stdout
+    assert "14 passed" in ran.stdout, ran.stdout
 
 
 LOAD = "%%mpreg_load --callers 1 --seconds 0.1 --warm-up 0"
@@ -150,7 +150,7 @@ REAL_DIFFERENCES = {
 def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     for path in Path(__file__).parent.glob("stages_by_*.ipynb"):
         shutil.copy(path, tmp_path)
-    edited = nbformat.read(tmp_path / "stages_by_1_1_0.ipynb", as_version=4)
+    edited = nbformat.read(tmp_path / "stages_by_1_5_0.ipynb", as_version=4)
     for number, (old, new) in REAL_DIFFERENCES.items():
         assert old in edited.cells[number].source
         edited.cells[number].source = edited.cells[number].source.replace(old, new)
@@ -169,7 +169,7 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     failed = re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE)
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
-    assert f"{7 * len(edited.cells) - len(expected)} passed" in ran.stdout
+    assert f"{2 * len(edited.cells) - len(expected)} passed" in ran.stdout
 
 
 @pytest.mark.parametrize(
@@ -192,11 +192,3 @@ def test_a_saved_stage_is_any_expression_of_a_loop(code: str, name: str, is_stag
     leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source])
 
     assert (new.text() == saved.text()) == is_stage
-
-
-@pytest.mark.parametrize("is_call_kept", [True, False])
-def test_a_bare_call_may_have_made_a_version_of_its_argument(is_call_kept: bool):
-    saved = [Row("v = np.ones(3)", "done", "np.ones"), Row("np.cov(v)", "done", "np.cov(v)")]
-    new = [Row("v", "done", "np.ones"), Row("np.cov(v)", "done", "np.cov")][: 1 + is_call_kept]
-
-    assert is_divided_differently(SavedView("text/html", "", new), SavedView("text/html", "", saved)) == is_call_kept

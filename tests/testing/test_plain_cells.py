@@ -7,10 +7,9 @@ from nbformat.v4 import new_code_cell, new_notebook, new_output
 
 from mpreg_lab import terminal
 from mpreg_lab.testing import plugin
-from mpreg_lab.testing.saved_prints import prints_progress
 
 LOAD = "%load_ext mpreg_lab"
-PROGRESS = r"print(name, end='\r')"
+PRINT = "print(name)"
 
 
 def collected(*sources):
@@ -67,7 +66,6 @@ def test_only_magics_and_imports_of_the_package_turn_the_rules_on():
 @pytest.mark.parametrize(
     ("new", "saved"),
     [
-        ("file 3\n", "file 1file 2file 3\n"),
         ("a\n", "a\nNot assigned: ann, bob. The next run is at noon\n"),
         ("a\n", "a\nline 3: the items are equal, so they are one step\n"),
     ],
@@ -76,10 +74,10 @@ def test_the_prints_of_a_plain_cell_are_compared_as_they_are(new, saved):
     def passes(*sources):
         return collected(LOAD, *sources).compare_outputs(printed(new), printed(saved))
 
-    assert not passes(PROGRESS)
-    assert not passes("%%mpreg\nx = f()", PROGRESS)
-    assert passes(f"%%mpreg\n{PROGRESS}")
-    assert passes(f"def show(name):\n    {PROGRESS}\ndef show_all():\n    parallel_map(show, names)", "show_all()")
+    assert not passes(PRINT)
+    assert not passes("%%mpreg\nx = f()", PRINT)
+    assert passes(f"%%mpreg\n{PRINT}")
+    assert passes(f"def show(name):\n    {PRINT}\ndef show_all():\n    parallel_map(show, names)", "show_all()")
 
 
 def test_the_notes_that_follow_any_cell_are_ignored_in_a_plain_one():
@@ -88,20 +86,6 @@ def test_the_notes_that_follow_any_cell_are_ignored_in_a_plain_one():
 
     assert collected(LOAD, "del cluster").compare_outputs(stopped, [])
     assert collected(LOAD, "%%mpreg --detach --assign\nx = f()", "pass").compare_outputs([], unassigned)
-
-
-@pytest.mark.parametrize(
-    ("code", "expected"),
-    [
-        (PROGRESS, True),
-        (r'sys.stdout.write(f"\r{n} done")', True),
-        (r'label = r"density $\rho$"', False),
-        (r'print(r"C:\results", "$\rho$")', False),
-        (r'print("C:\\results")', False),
-    ],
-)
-def test_only_a_written_carriage_return_counts_as_progress(code, expected):
-    assert prints_progress(code) == expected
 
 
 def test_a_new_warning_fails_unless_a_release_has_printed_it_in_its_own_words():

@@ -5,7 +5,7 @@ import re
 import pytest
 from nbformat.v4 import new_output
 
-from mpreg_lab import LocalCluster, MpregError, Step, Workflow
+from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.testing.saved_outputs import PATTERNS, CellComparison
 from mpreg_lab.testing.saved_views import Row, SavedView, is_divided_differently
 
@@ -73,26 +73,6 @@ def sanitized(text):
     for pattern, replacement in PATTERNS.items():
         text = re.sub(pattern, replacement, text)
     return text
-
-
-def test_errors_that_1_3_0_has_saved_pass_with_the_hints_of_today():
-    saved_errors = [
-        (Step("s", "abs", (1,)), "step 's': no node has a function 'abs'. Did you mean 'abs'?"),
-        (Step("s", "echo", (1,), node="b"), "step 's' should run on node 'b', which is not in the cluster. Nodes: a"),
-        (
-            Step("s", "echo", (1,), {"timeout": 5}),
-            "step 's' cannot call echo(value: Any) -> Any: it has no parameter 'timeout'",
-        ),
-    ]
-    with LocalCluster({"a": [], "b": ["gpu"]}) as cluster:
-        cluster.register(abs, resources="gpu")
-        cluster.kill("b")
-        for step, saved in saved_errors:
-            with pytest.raises(MpregError) as raised:
-                cluster.run(Workflow([step]))
-
-            assert sanitized(str(raised.value)) == sanitized(saved)
-            assert sanitized(str(raised.value)) != sanitized(re.sub(r"'\w+'(?=[.,]|$)", "'other'", saved))
 
 
 def test_a_comparison_passes_whichever_step_has_become_slower():

@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import terminal
 from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.view_guard import guard_of
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import ByName, FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line
 from mpreg_lab.view.summaries.cell_lines import by_lines
@@ -119,9 +118,7 @@ class Prediction:
     def _repr_html_(self) -> Any:
         from mpreg_lab.view.reports.html import run_html
 
-        html = guard_of(self).draw(
-            run_html, self._drawn, {}, begun=False, outlook=self._outlook(), has_ground=not is_in_nbval()
-        )
+        html = guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
         return with_hints(html, self.record)
 
     def _outlook(self) -> Outlook:

@@ -20,11 +20,5 @@ def with_hints(data: object, record: RunRecord) -> Any:
         "lines": [*own, *(line.title for line in own.values())],
         "has_stages": len(own) < len(cell.lines),
         "has_failed": record.status is not RunStatus.DONE,
-        "shows_results_after_wait": cell.shows_results and bool(record.table.after),
-        "progress": [
-            record.steps[record.table.names[key]].printed.rpartition("\n")[2]
-            for key, printed in record.table.printed.copy().items()
-            if "\r" in printed
-        ],
     }
     return data, {HINTS: hints}

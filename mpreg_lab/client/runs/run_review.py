@@ -5,7 +5,6 @@ from __future__ import annotations
 from contextlib import suppress
 
 from mpreg_lab import runtime
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.workflow.review import Review
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
@@ -52,7 +51,6 @@ class RunReview:
 
     def warn(self, run: SavedRun) -> None:
         """Issue the notices as warnings at the user's line, unless a cell or a job shows them."""
-        # nbval would fail the notebooks of earlier releases.
-        if not self.shared.is_displayed and not is_in_nbval():
+        if not self.shared.is_displayed:
             for notice in self.take(run):
                 warn_caller(notice.text, RuntimeWarning)

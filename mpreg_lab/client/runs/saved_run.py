@@ -18,7 +18,6 @@ from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepE
 from mpreg_lab.protocol.messages import Message, RunDone, RunUpdate
 from mpreg_lab.support import files
 from mpreg_lab.support.public import public_dir
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.view.formats.style import line, listed
@@ -518,11 +517,9 @@ class SavedRun:
 
         record = self._drawn
         results = visible_results(record, self.shown_results(), has_output=self.cell_has_output)
-        # pytest may lack our plugin, which hides the additions. The notebooks of 0.7.0 must pass there too.
-        has_additions = not is_in_nbval()
-        variables = self._saved_variables(record, is_report=False) if has_additions else None
+        variables = self._saved_variables(record, is_report=False)
         with DRAWING:
-            html = run_html(record, results, is_folded=self.is_folded, has_additions=has_additions, variables=variables)
+            html = run_html(record, results, is_folded=self.is_folded, variables=variables)
         return {"text/plain": repr(self), "text/html": html}
 
     def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:

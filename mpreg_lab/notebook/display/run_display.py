@@ -41,7 +41,6 @@ from mpreg_lab.notebook.kernel.current_cell import release_with_cell, with_outpu
 from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.frames import importing_much, without_collections
 from mpreg_lab.support.loop_thread import uninterrupted
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.types import StepName
@@ -86,9 +85,7 @@ class WorkflowPreview:
         return f"{self.workflow!r}, {counted(depth, 'level')}, not run"
 
     def _repr_html_(self) -> Any:
-        html = guard_of(self).draw(
-            lambda: run_html(by_lines(self.record), {}, begun=False, has_ground=not is_in_nbval())
-        )
+        html = guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
         return with_hints(html, self.record)
 
 

@@ -134,7 +134,7 @@ class CellGraph:
             self._undo.callback(graph_headers.remove, self._header)
             if not is_captured:
                 self._guard.draw(self._open)
-        if self._is_shown and not is_in_nbval():  # It would fail the notebooks of earlier releases.
+        if self._is_shown:
             self._guard.draw(self._say_outdated)
 
     def _open(self) -> None:

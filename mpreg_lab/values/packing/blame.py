@@ -50,7 +50,6 @@ class CannotTravelError(TypeError):
             return "It belongs to one event loop. To limit the calls, remove it, and give the loop limit=N"
         if "._loop" in self.path:  # The node of `threads=True` has another loop too.
             return "It belongs to one event loop. Create such objects inside the function or with per_node"
-        # nbval compares this sentence in the notebooks that earlier releases have saved.
         return "Create such objects inside the function or with per_node, or give the loop threads=True"
 
 

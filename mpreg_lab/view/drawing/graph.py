@@ -353,8 +353,7 @@ def page_scene(
             A closed loop shows only some of its items.
         before: The previous scene. If the run has only grown since then, its boxes stay where they are.
         page_px: The width of the page. Texts then use its free space, boxes have room for times, and loops are tables.
-            None: the plain layout, which must not change between releases, because nbval compares its picture in saved
-            notebooks.
+            None: the plain layout, which has none of these.
     """
     folded = folded or {}
     found = folds(record, has_tables=page_px is not None)
@@ -921,8 +920,8 @@ _STYLE = (
     "rect.waiting,rect.skipped,rect.dependent{stroke-dasharray:4 3}.w{stroke-dasharray:4 4;opacity:.7}"
     f"rect.g{{fill:#fff}}.n{{font-size:{SUBLABEL_PX:g}px;fill:{INK}}}.r{{text-anchor:end}}"
     "@media(prefers-color-scheme:dark){rect.g{fill:#111}.n{fill:#9aa3ad}}"
+    f"{ground_css('.n')}.s{{opacity:.9}}"
 )
-_GROUND_STYLE = ground_css(".n") + ".s{opacity:.9}"
 _NOTE_PX = 24.0
 """The height of the note on the slowest line."""
 _DONE = PALETTE[StepStatus.DONE]
@@ -940,7 +939,6 @@ def svg(
     *,
     title: str = "Workflow",
     states: Sequence[State] | None = None,
-    has_ground: bool = True,
 ) -> str:
     """Return a standalone SVG document, coloured by the states of the steps.
 
@@ -948,10 +946,8 @@ def svg(
 
     Args:
         states: The state of each step. None: its status in the record.
-        has_ground: Whether it has a background of its own, and enough contrast with it.
     """
     states = shown_states(record) if states is None else states
-    style = _STYLE + _GROUND_STYLE * has_ground
     total = Counter(states)
     legend, legend_px = _svg_legend(explained(total), scene.height + _LEGEND_PX, any(n.tiles for n in scene.nodes))
     note = "" if scene.slowest is None else scene.slowest.text
@@ -975,7 +971,7 @@ def svg(
         '<svg xmlns="http://www.w3.org/2000/svg" role="img" aria-labelledby="t d" '
         f'width="{width}" height="{height}" viewBox="{-_MARGIN:g} {-top:g} {width} {height}">',
         f'<title id="t">{escape(plain(title))}</title><desc id="d">{escape(description)}</desc>',
-        f"<style>{style}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}{_LONG_CELL_STYLE * is_long}</style>",
+        f"<style>{_STYLE}{TABLE_STYLE * bool(scene.loops)}{_colours(counts)}{_LONG_CELL_STYLE * is_long}</style>",
         '<defs><marker id="a" viewBox="0 0 8 8" refX="7" refY="4" markerWidth="8" markerHeight="8" '
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),

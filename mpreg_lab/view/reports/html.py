@@ -122,7 +122,7 @@ def run_page(
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
     # A cell has these sentences above its view, whose header has them only as a tooltip.
     head += [f'<p style="{_WARNING}">{escape(Mask()(plain(notice.text)))}</p>' for notice in notices_of(record)]
-    view = run_html(record, results, rich=True, has_additions=True, variables=variables, figures=figures)
+    view = run_html(record, results, rich=True, variables=variables, figures=figures)
     return page(title, f"<header>{''.join(head)}</header>{view}")
 
 
@@ -158,8 +158,6 @@ def run_html(
     rich: bool = False,
     outlook: Outlook | None = None,
     is_folded: bool = False,
-    has_additions: bool = False,
-    has_ground: bool = False,
     variables: SavedVariables | None = None,
     figures: Sequence[str] = (),
 ) -> str:
@@ -173,9 +171,6 @@ def run_html(
             previews to save space, except figures.
         outlook: Which steps would run, if the run has not begun.
         is_folded: Whether a run that has succeeded shows only its first line until it is clicked.
-        has_additions: Whether the graph has times, and results have charts. Otherwise, the HTML is that of 0.7.0.
-            `testing.saved_outputs` hides the difference from nbval.
-        has_ground: Whether the graph has a background of its own also without the additions.
         variables: The list of variables, and the charts of further fan-outs.
         figures: See `run_page`.
 
@@ -186,7 +181,6 @@ def run_html(
     steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
     labelled = labelled_results(record, results, in_full=rich)
     variables = variables or SavedVariables()
-    plotted = results if has_additions else {}
     first_results = dict(islice(labelled.items(), _RESULTS))
     further_charts = {name: chart for name, chart in variables.charts.items() if name not in first_results}
     failures = failure_groups(record)
@@ -194,13 +188,11 @@ def run_html(
     time_and_incidents = " · ".join(filter(None, (took(record), incidents(record))))
     time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
-    first_line = f"<b>{escape(head)}</b>{time}{alerts_html(alerts(record)) if has_additions else ''}"
-    # Without our plugin, nbval compares the picture with that of an earlier release.
-    has_ground |= has_additions
+    first_line = f"<b>{escape(head)}</b>{time}{alerts_html(alerts(record)) if begun else ''}"
     parts = [
         f'<div style="{_WARNING}">{escape(lacking)}</div>' if (lacking := partial_line(record)) else "",
         _why(record) if begun else "",
-        _graph(record, outlook, is_timed=has_additions, is_report=rich, has_ground=has_ground) if steps else "",
+        _graph(record, outlook, is_timed=begun, is_report=rich) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
         *(_error(record, group) for group in failures[:_RESULTS]),
         _more(len(failures) - _RESULTS, "error"),
@@ -208,8 +200,8 @@ def run_html(
         *(_sweep(variable_of(record, name), chart, has_title=True) for name, chart in further_charts.items()),
         _unplotted([line(variable_of(record, name)) for name in variables.unplotted], is_report=rich),
         *(
-            _shown(name, value, rich=rich, has_additions=has_additions)
-            + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, plotted))
+            _shown(name, value, rich=rich)
+            + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, results))
             for name, value in first_results.items()
         ),
         _more(len(results) - _RESULTS, "result"),
@@ -266,16 +258,14 @@ def graph_html(record: RunRecord) -> str:
     return f"<div>{escape(headline(record))} {timing(took(record))}</div>{graph}"
 
 
-def _graph(
-    record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_report: bool = False, has_ground: bool = True
-) -> str:
+def _graph(record: RunRecord, outlook: Outlook | None, *, is_timed: bool, is_report: bool = False) -> str:
     states = outlook.states if outlook else shown_states(record)
     names = record.table.names[:50]
     first = [f"{line(code_of(record, name))} {state}" for name, state in zip(names, states, strict=False)]
     told = listed([*first, *record.table.names[50:]], 50, "step")
     is_fitted = is_timed or bool(outlook and loops_of(record))
     scene = page_scene(record, page_px=_PAGE_PX if is_fitted else None)
-    drawing = svg(scene, record, states=states, has_ground=has_ground)
+    drawing = svg(scene, record, states=states)
     if is_report and isinstance(record, ObservedRecord):
         # An image has no tooltips, and only these have the whole reason of a loop that has run in order.
         return f'<div style="margin-top:4px;overflow:auto">{" ".join(drawing.splitlines())}</div>'
@@ -328,15 +318,15 @@ def _titled(name: str, preview: Preview, body: str) -> str:
     return f'<div style="margin-top:8px"><b>{escape(line(name))}</b> <small>{escape(about)}</small></div>{body}'
 
 
-def _shown(name: str, value: object, *, rich: bool, has_additions: bool) -> str:
-    spreads = spreads_by_heading(value) if has_additions else {}
+def _shown(name: str, value: object, *, rich: bool) -> str:
+    spreads = spreads_by_heading(value)
     if rich and (table := full_table(value)) is not None:
         limit = f"A report shows the first {MOST_ROWS:,} rows and {MOST_COLUMNS} columns of a table."
         return _result(name, masked(table, name), limit, spreads) + _pictures(name, value)
     if rich or is_picture(value):
         return _rich_result(name, value)
     rounded = masked(rounded_preview(value, _TEXT), name)
-    preview = result_preview(value, _TEXT, name) if has_additions and rounded.rows else rounded
+    preview = result_preview(value, _TEXT, name) if rounded.rows else rounded
     return _result(name, preview, spreads=spreads, rounded=rounded) + _pictures(name, value)
 
 
@@ -405,7 +395,7 @@ def _result(
 
 
 def _cell(text: str, rounded: str) -> str:
-    """Keep the six digits of earlier releases beside an exact number. nbval compares those."""
+    """Keep six digits beside an exact number. nbval compares those, because the last digits vary between machines."""
     return escape(text) if text == rounded else f'<span data-rounded="{escape(rounded)}">{escape(text)}</span>'
 
 

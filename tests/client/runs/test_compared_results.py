@@ -8,7 +8,6 @@ import pandas as pd
 import pytest
 
 from mpreg_lab import LocalCluster, Run, Step, Workflow
-from mpreg_lab.testing.saved_outputs import PATTERNS
 
 
 @pytest.fixture(scope="module")
@@ -60,18 +59,6 @@ def test_secrets_and_markup_in_results_stay_out_of_the_page(returning):
 
     assert set(found.changed_results) == {"login", "text"}
     assert not re.search("hunter|<script", found._repr_html_())
-
-
-def test_nbval_passes_a_comparison_that_was_saved_without_results(returning):
-    def sanitized(found) -> str:
-        text = f"{found!r} {found._repr_html_()}"
-        for pattern, replacement in PATTERNS.items():
-            text = re.sub(pattern, replacement, text)
-        return text
-
-    before = returning(total=1, old=0)
-
-    assert sanitized(returning(total=2).compare(before)) == sanitized(returning(total=1).compare(before))
 
 
 def test_a_comparison_can_be_pickled_with_its_changed_results(returning):

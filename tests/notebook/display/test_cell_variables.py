@@ -194,30 +194,28 @@ def test_the_rows_that_were_shown_can_be_copied_after_the_cluster_has_stopped(ce
     assert f"\t{2 / 3}\t" in tab.page(ran._drawn, ResultsQuery("ys", target="clipboard")).export.text
 
 
-def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell, monkeypatch):  # noqa: F811
+def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell):  # noqa: F811
     ran = cell("ys = [scale(x, 2275307.09) for x in xs]", "")
     saved = saved_html(ran)
-    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
 
     assert ">2275307.09<" in saved
     for pattern, replacement in PATTERNS.items():
         saved = re.sub(pattern, replacement, saved)
     assert ">2.27531e+06</td>" in saved
-    assert ">2.27531e+06</td>" in saved_html(ran)
 
 
 @pytest.mark.usefixtures("patient")
-def test_nbval_sees_the_same_view_as_without_its_additions(cell, monkeypatch):  # noqa: F811
+def test_nbval_gets_the_view_that_users_see_and_ignores_its_charts(cell, monkeypatch):  # noqa: F811
     ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "")
     saved = saved_html(ran)
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
-    bare = saved_html(ran)
-
-    for addition in ("ys: result by x", "Histogram from 3 to 6", ">Variable<", 'timing" alt="Dependency graph'):
-        assert (addition in saved, addition in bare) == (True, False), addition
+    under_nbval = compared = saved_html(ran)
     for pattern, replacement in PATTERNS.items():
-        saved, bare = re.sub(pattern, replacement, saved), re.sub(pattern, replacement, bare)
-    assert saved == bare
+        compared = re.sub(pattern, replacement, compared)
+
+    assert under_nbval == saved
+    for addition in ("ys: result by x", "Histogram from 3 to 6", ">Variable<", 'timing" alt="Dependency graph'):
+        assert (addition in saved, addition in compared) == (True, False), addition
 
 
 @pytest.mark.parametrize("count", [200, 201])

@@ -15,17 +15,16 @@ CELLS = [
     "%load_ext mpreg_lab\n%mpreg start 2\ndef square(k):\n    return k * k",
     "%%mpreg_parallel --graph --always\nsquares = [square(k) for k in range(3)]\nprint(squares)\nsum(squares)",
     "%%mpreg_parallel --graph\nshare = 1 / 0",
-    "settings = %mpreg config\nsettings.drop('graph')",
+    "%mpreg config",
 ]
 
 
 @pytest.mark.slow
-def test_the_saved_graph_and_the_settings_of_an_earlier_release_pass_nbval(tmp_path):
+def test_the_saved_graph_and_the_settings_pass_nbval(tmp_path):
     notebook = new_notebook(cells=list(map(new_code_cell, CELLS)))
-    _, drawn, failed, settings = notebook.cells
+    _, drawn, failed, _ = notebook.cells
     failed.metadata["tags"] = ["raises-exception"]
     NotebookClient(notebook, store_widget_state=False, timeout=120).execute(cwd=tmp_path)
-    settings.source = "%mpreg config"
     nbformat.write(notebook, tmp_path / "graph.ipynb")
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]

@@ -1,13 +1,12 @@
-"""The graph has the main facts of a run and fits its page, while the picture that nbval compares stays the same."""
+"""The graph has the main facts of a run and fits its page."""
 
 import base64
-import hashlib
 import re
 
 import pytest
 
 from mpreg_lab.notebook.widgets.run_view import RunView
-from mpreg_lab.view.drawing.graph import box_facts, page_scene, svg
+from mpreg_lab.view.drawing.graph import box_facts, page_scene
 from mpreg_lab.view.reports.html import run_html, run_page
 from mpreg_lab.view.summaries.incidents import incidents
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
@@ -92,14 +91,3 @@ def test_the_first_line_names_lost_nodes_and_retries_of_this_run():
     assert incidents(record) == ""
     assert incidents(runs.faulty()) == "node process lost, 1 step retried"
     assert "node process lost, 1 step retried</span>" in run_html(runs.faulty(), {}).partition("<details")[0]
-
-
-def test_what_nbval_compares_is_as_in_release_0_7_0():
-    digests = {
-        chain: "71aafab2a255d04c",
-        retried_fan: "4226dd77bb2c7029",
-        runs.faulty: "0328ba32cfefafc2",
-    }
-    for make, digest in digests.items():
-        assert hashlib.sha256(TIMING.sub("", run_html(make(), {})).encode()).hexdigest()[:16] == digest, make
-    assert "retried" not in svg(page_scene(retried_fan()), retried_fan())
