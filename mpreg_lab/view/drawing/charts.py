@@ -37,6 +37,7 @@ from mpreg_lab.workflow.record import (
     lasts,
 )
 
+from .axes import round_step
 from .bars import Bar, SetUpSpan, Window, all_bars, bars_in, merged
 from .layout import topological
 
@@ -174,9 +175,10 @@ def ticks(end_s: float) -> tuple[Tick, ...]:
     """Return about six ticks at round numbers from 0 to `end_s`."""
     if end_s <= 0:
         return (Tick(0.0, "0"),)
-    power = 10.0 ** math.floor(math.log10(end_s / _TICKS))
-    steps_s = (power, 2 * power, 5 * power, 10 * power) if end_s <= 60 else (*_LONG_TICKS_S, end_s)
-    step_s = next(s for s in steps_s if s * _TICKS >= end_s * 0.999)
+    if end_s <= 60:
+        step_s = round_step(end_s / _TICKS)
+    else:
+        step_s = next((step_s for step_s in _LONG_TICKS_S if step_s * _TICKS >= end_s * 0.999), end_s)
     count = math.floor(end_s / step_s * 1.000001)
     return Tick(0.0, "0"), *(Tick(i * step_s, round_duration(i * step_s)) for i in range(1, count + 1))
 

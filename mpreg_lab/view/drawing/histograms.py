@@ -13,6 +13,7 @@ from itertools import count, pairwise
 
 import msgspec
 
+from .axes import round_step
 from .charts import round_duration
 
 _SHORTEST_S = 1e-6
@@ -94,12 +95,12 @@ def count_labels(most: int) -> tuple[ScaleLabel, ...]:
 def _linear(low_s: float, high_s: float, bars: int) -> Scale:
     # A duration is shown with three digits. The edges of a narrower bar would read the same.
     digit_s = 10.0 ** (math.floor(math.log10(high_s)) - 2) if high_s < 60 else 1 if high_s < 3600 else 60
-    width_s = _round_step(max((high_s - low_s) / bars, digit_s, _SHORTEST_S))
+    width_s = _clock_step(max((high_s - low_s) / bars, digit_s, _SHORTEST_S))
     first, last = math.floor(low_s / width_s), math.floor(high_s / width_s) + 1
     # At least one empty bar on each side, also because the divisions are not exact.
     spare = max(1, (bars // 2 - (last - first)) // 2)
     edges_s = tuple([round(i * width_s, 6) for i in range(max(0, first - spare), last + spare + 1)])
-    step_s = _round_step((edges_s[-1] - edges_s[0]) / _TICKS)
+    step_s = _clock_step((edges_s[-1] - edges_s[0]) / _TICKS)
     ticks = range(math.ceil(edges_s[0] / step_s - 1e-6), math.floor(edges_s[-1] / step_s + 1e-6) + 1)
     return _labelled(edges_s, [i * step_s for i in ticks], is_log=False)
 
@@ -121,10 +122,9 @@ def _labelled(edges_s: tuple[float, ...], ticks_s: Sequence[float], *, is_log: b
     return Scale(edges_s, is_log, tuple(labels[:: 1 + len(labels) // (_TICKS + 1)]))
 
 
-def _round_step(least_s: float) -> float:
+def _clock_step(least_s: float) -> float:
     """Return the shortest round duration that is at least this long."""
     if least_s > 1:
         days_s = (days * 86400 for days in count(2))
         return float(next(step_s for steps_s in (_CLOCK_STEPS_S, days_s) for step_s in steps_s if step_s >= least_s))
-    power = 10.0 ** math.floor(math.log10(least_s))
-    return next(step_s for step_s in (power, 2 * power, 5 * power, 10 * power) if step_s >= least_s * 0.999)
+    return round_step(least_s)
