@@ -9,7 +9,7 @@ from html import escape
 from typing import TYPE_CHECKING
 
 from mpreg_lab.view.drawing.charts import FAULT_MARK
-from mpreg_lab.view.formats.style import counted, duration, line, listed
+from mpreg_lab.view.formats.style import counted, duration, line, listed, text_table
 from mpreg_lab.view.formats.values import data_uri
 from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS, added_part, html_table, page, single_line, without_math
 from mpreg_lab.view.summaries.tables import data_frame
@@ -113,16 +113,11 @@ def text(measured: Measurement) -> str:
     """Return the finding and the table."""
     lines = [f"{headline(measured)}: {progress(measured)}", *textwrap.wrap(finding(measured), _WIDTH)]
     if measured.levels:
-        lines += ["", *_aligned(table(measured))]
+        rows = table(measured)
+        lines += ["", *text_table(rows, numeric=[True] * len(rows[0]))]
     if below := notes(measured) + _events(measured):
         lines += ["", *below]
     return "\n".join(lines)
-
-
-def _aligned(rows: Sequence[Sequence[str]]) -> Iterator[str]:
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        yield "  ".join(cell.rjust(width) for cell, width in zip(row, widths, strict=True)).rstrip()
 
 
 def html(measured: Measurement) -> str:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
@@ -148,6 +148,24 @@ def line(text: str, limit: int = 80) -> str:
 def clip(text: str, limit: int) -> str:
     """Return the text, truncated with an ellipsis if it is longer than the limit."""
     return text if len(text) <= limit else text[: max(0, limit - 1)] + "…"
+
+
+def text_table(rows: Sequence[Sequence[str]], numeric: Sequence[bool], width: int | None = None) -> list[str]:
+    """Return a line for each row, with aligned columns.
+
+    Args:
+        numeric: For each column, whether it is aligned to the right.
+        width: The most characters of a line. The widest columns are truncated until all fit.
+    """
+    widths = [max((len(row[i]) for row in rows), default=0) for i in range(len(numeric))]
+    while width is not None and sum(widths) + 2 * (len(widths) - 1) > width and max(widths) > 6:
+        widths[widths.index(max(widths))] -= 1
+    lines = []
+    for row in rows:
+        cells = (clip(text, w) for text, w in zip(row, widths, strict=True))
+        padded = (t.rjust(w) if n else t.ljust(w) for t, w, n in zip(cells, widths, numeric, strict=True))
+        lines.append("  ".join(padded).rstrip())
+    return lines if width is None else [clip(text, width) for text in lines]
 
 
 def counted(n: int, noun: str) -> str:

@@ -24,7 +24,7 @@ from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.excerpts import spreads_by_heading
 from mpreg_lab.view.formats.full_tables import MOST_COLUMNS, MOST_ROWS, full_table
 from mpreg_lab.view.formats.spreads import Spread
-from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed
+from mpreg_lab.view.formats.style import MARK, clip, counted, duration, line, listed, text_table
 from mpreg_lab.view.formats.tracebacks import folded_trace, own_frame, trace_parts
 from mpreg_lab.view.formats.values import (
     PICTURES,
@@ -535,8 +535,7 @@ def _events(record: RunRecord) -> str:
         )
         for row in rows[-_EVENTS:]
     ]
-    widths = [max(map(len, column)) for column in zip(*shown, strict=True)]
-    told = ("  ".join(text.ljust(width) for text, width in zip(row, widths, strict=True)).rstrip() for row in shown)
+    told = text_table(shown, numeric=[False] * 5)
     cut = ""
     if len(rows) > _EVENTS:
         cut = f"(the last {_EVENTS} of {len(rows):,}: {_code_for(record, 'events')} has all)\n"

@@ -15,7 +15,7 @@ from mpreg_lab.view.drawing.charts import FAULT_MARK, fault_before, timeline, wh
 from mpreg_lab.view.drawing.graph import Fold, boxes, edges_between, folds, group_status
 from mpreg_lab.view.drawing.latency import FunctionLatency, latency
 from mpreg_lab.view.drawing.layout import Edge, layers, neighbours
-from mpreg_lab.view.formats.style import ANSI, MARK, clip, counted, duration, line, listed
+from mpreg_lab.view.formats.style import ANSI, MARK, clip, counted, duration, line, listed, text_table
 from mpreg_lab.view.formats.values import Preview, masked, rounded_preview
 from mpreg_lab.view.summaries.failures import FailureGroup, failure_groups
 from mpreg_lab.view.summaries.incidents import incidents
@@ -174,21 +174,8 @@ def _result(name: str, preview: Preview, width: int) -> list[str]:
     if preview.kind == "text":
         body = preview.text.rstrip().splitlines()[:20]
     else:
-        body = _table([preview.columns, *preview.rows], preview.numeric, width - 2)
+        body = text_table([preview.columns, *preview.rows], preview.numeric, width - 2)
     return [head, *(f"  {clip(text.expandtabs(4), width - 2)}" for text in body), *(["  …"] if preview.cut else [])]
-
-
-def _table(rows: Sequence[Sequence[str]], numeric: Sequence[bool], width: int) -> list[str]:
-    """Align the columns. The widest columns are truncated until all fit."""
-    widths = [max(len(row[i]) for row in rows) for i in range(len(numeric))]
-    while sum(widths) + 2 * (len(widths) - 1) > width and max(widths) > 6:
-        widths[widths.index(max(widths))] -= 1
-    lines = []
-    for row in rows:
-        cells = (clip(text, w) for text, w in zip(row, widths, strict=True))
-        padded = (f"{t:>{w}}" if n else f"{t:{w}}" for t, w, n in zip(cells, widths, numeric, strict=True))
-        lines.append(clip("  ".join(padded).rstrip(), width))
-    return lines
 
 
 def _steps(record: RunRecord, width: int) -> list[str]:
@@ -210,7 +197,7 @@ def _steps(record: RunRecord, width: int) -> list[str]:
         for s in shown
     ]
     numeric = (False, False, False, False, True, True, True, True)
-    first, *lines = _table([head, *rows], numeric, width)
+    first, *lines = text_table([head, *rows], numeric, width)
     coloured = (_painted(text[0], ANSI[s.status]) + text[1:] for text, s in zip(lines, shown, strict=True))
     left = len(record.steps) - len(shown)
     more = [f"  and {counted(left, 'more step')}"] if left else []
