@@ -145,6 +145,14 @@ def test_no_formula_begins_inside_a_text_wherever_a_spreadsheet_splits(separator
     assert pd.read_csv(io.StringIO(text.replace("'", "")))["x;=A1"].tolist() == texts
 
 
+def test_texts_are_quoted_and_missing_values_are_empty():
+    rows = [{"n": 1.5, "x": 'a"b'}, {"n": None, "x": "a\rb"}, {"n": -4, "x": "5+A1"}]
+
+    assert exported(rows).text == '"n","x"\n1.5,"a""b"\n,"a\rb"\n-4,"5+A1"\n'
+    assert exported(rows, "clipboard").text == 'n\tx\n1.5\t"a""b"\n\t"a\rb"\n-4\t5+A1\n'
+    assert exported([{"n": 1}, {"n": None}]).text == '"n"\n1\n""\n'  # Readers skip an empty line.
+
+
 def test_a_copied_text_has_no_formula_after_a_separator():
     assert exported([{"x": "a;=A1,=A2"}], "clipboard").text == "x\na;'=A1,'=A2\n"
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import csv
 import re
 from collections.abc import Iterable, Sequence
 from itertools import islice
 from numbers import Number
+from types import SimpleNamespace
 from typing import Any, Literal
 
 import msgspec
@@ -37,7 +39,16 @@ _INNER_FORMULA = {
 
 Quotes do not prevent that, because they only count at the beginning of a field.
 """
-_NEEDS_QUOTES = re.compile(r'["\t\r\n]')
+
+
+class _Missing(float):
+    """An empty field. `csv.QUOTE_NONNUMERIC` would write None as `""`, which Polars takes for a text."""
+
+    def __str__(self) -> str:
+        return ""
+
+
+_MISSING = _Missing()
 
 
 class Export(msgspec.Struct, frozen=True):
@@ -62,12 +73,14 @@ def export(
     refusal = Export("", f"A download has at most {limits}. In Python: {code}")
     if target == "file" and count > MOST_ROWS[target]:
         return refusal
-    separator = "," if target == "file" else "\t"
-    lines = [separator.join(_fields(headings, target))]
+    output = SimpleNamespace(write=lambda text: text.removesuffix("\r\n"))  # `writerow` returns this.
+    # A file quotes all texts. Otherwise, `-4` and `5+A1` would be one formula where the comma is a decimal point.
+    writer = csv.writer(output, quoting=csv.QUOTE_NONNUMERIC) if target == "file" else csv.writer(output, csv.excel_tab)
+    lines = [writer.writerow(_fields(headings, target))]
     rows = (row for part in parts for row in zip(*(_fields(cells, target) for cells in part), strict=True))
     room = MOST_CHARACTERS
     for row in islice(rows, MOST_ROWS[target]):
-        text = separator.join(row) or '""'  # Readers skip an empty line.
+        text = writer.writerow(row)
         room -= len(text) + 1
         if room < 0:
             break
@@ -102,15 +115,15 @@ def whole_cell(value: Any) -> Any:
     return value if isinstance(value, Number) else str(value)
 
 
-def _fields(cells: Sequence[Any], target: Target) -> list[str]:
+def _fields(cells: Sequence[Any], target: Target) -> list[Any]:
     if set(map(type, cells)) <= {int, float}:
-        return ["" if text == "nan" else text for text in map(str, cells)]
-    texts = {text: _text_field(text, target) for text in {cell for cell in cells if isinstance(cell, str)}}
-    return [texts[cell] if isinstance(cell, str) else "" if is_missing(cell) else str(cell) for cell in cells]
+        return [cell if cell == cell else _MISSING for cell in cells]  # NaN differs from itself.
+    texts = {text: _guarded(text, target) for text in {cell for cell in cells if isinstance(cell, str)}}
+    return [texts[cell] if isinstance(cell, str) else _MISSING if is_missing(cell) else cell for cell in cells]
 
 
-def _text_field(text: str, target: Target) -> str:
+def _guarded(text: str, target: Target) -> str:
+    """Put an apostrophe wherever a spreadsheet would misread a text."""
     if _MISREAD.match(text) and not _PLAIN_NUMBER.fullmatch(text):
         text = f"'{text}"
-    text = _INNER_FORMULA[target].sub("'", text)
-    return '"' + text.replace('"', '""') + '"' if target == "file" or _NEEDS_QUOTES.search(text) else text
+    return _INNER_FORMULA[target].sub("'", text)
