@@ -24,7 +24,7 @@ SETTINGS = {
         "folded", "the view of a finished run: open or folded", choices=("open", "folded"), default="open"
     ),
     "variable": Parameter("run", "the variable for runs of cells without -o", read=identifier),
-    "assign": Parameter("on", "whether cells have --assign: on or off", choices=("on", "off"), default="off"),
+    "assign": Parameter("off", "whether cells assign their variables: on or off", choices=("on", "off"), default="on"),
     "graph": Parameter("on", "whether parallel cells have --graph: on or off", choices=("on", "off"), default="off"),
     "mask": Parameter("off", "whether views and reports hide secrets: on or off", choices=("on", "off"), default="on"),
     "prepare": Parameter(

@@ -29,8 +29,9 @@ class WorkflowOptions:
     Args:
         name: The name of the workflow in views
         out: Keep the run in this variable, even if it fails
-        assign: Assign the results to variables of the notebook, as a plain cell does
-        no_assign: Do not assign the results, even after `%mpreg config assign on`
+        always: Run all lines as steps on nodes, even if that saves no time
+        no_assign: Keep the results in the run, and assign no variables. All lines are then steps
+        assign: Assign the variables even after `%mpreg config assign off`
         cache: Run only the steps that are outdated
         dry_run: Check and draw the workflow, but do not run it. With the cache, show which steps are outdated
         plain: Show the run as text
@@ -45,8 +46,9 @@ class WorkflowOptions:
     _: KW_ONLY
     cluster: str | None = None
     out: str | None = None
-    assign: bool = False
+    always: bool = False
     no_assign: bool = False
+    assign: bool = False
     timeout: float | None = None
     keep: Keep = "all"
     detach: bool = False
