@@ -7,11 +7,12 @@ exist or is of the wrong kind, all functions raise an MpregError.
 from __future__ import annotations
 
 import shlex
+from collections import deque
 from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
-from mpreg_lab.client.history import Runs, SavedRun
+from mpreg_lab.client.history import MAX_KEPT, Entry, Runs, SavedRun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.automatic_cluster import automatic_cluster
 from mpreg_lab.cluster.connected import ConnectedCluster
@@ -32,6 +33,7 @@ from . import settings
 
 AnyCluster = Launched | Client
 """All clusters that accept workflows from a cell."""
+_CELL_RUNS = "_mpreg_cell_runs"
 
 
 def members(cluster: AnyCluster) -> Iterable[Member]:
@@ -90,6 +92,12 @@ def cluster_for(workflow: Workflow, running: AnyCluster | None, jobs: int | None
     if running is not None:
         return running
     return automatic_cluster(n_jobs=jobs, calls=width_of(workflow, {}, MAX_NODES))
+
+
+def runs_of_cells(variables: dict[str, Any]) -> deque[Entry]:
+    """Return the history of the cells that ran in order. It is among the variables, so `%reset` removes it."""
+    found: deque[Entry] = variables.setdefault(_CELL_RUNS, deque(maxlen=MAX_KEPT))
+    return found
 
 
 def warn_of_other_functions(workflow: Workflow, cluster: AnyCluster, variables: dict[str, Any]) -> None:
@@ -151,12 +159,17 @@ class Notebook(NamedTuple):
         return cluster
 
     def runs(self, cluster: str | None) -> Runs:
-        return self.cluster(cluster).runs
+        """Return the history of a cluster. That of the default one also has the cells that ran in order."""
+        if cluster or not (cells := self.names.get(_CELL_RUNS)):
+            return self.cluster(cluster).runs
+        running = running_cluster(self, None)
+        return (Runs() if running is None else running.runs)._with_cells(cells)
 
     def run(self, word: str, cluster: str | None) -> SavedRun:
         """Return a run by variable, or by its number in the history of a cluster."""
         if word.removeprefix("-").isdecimal():
-            number, runs, owner = int(word), self.runs(cluster), self.cluster(cluster)
+            number, runs = int(word), self.runs(cluster)
+            owner = running_cluster(self, cluster)
             if number >= len(runs) and isinstance(owner, Launched) and not isinstance(owner, ConnectedCluster):
                 runs += owner.other_runs  # in the order of %mpreg runs --all
             try:

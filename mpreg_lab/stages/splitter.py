@@ -105,7 +105,8 @@ class Splitter:
             for options in verdict.statement.written.inner_options.values() if verdict.way == "whole" else ():
                 reason = verdict.why_whole or (flow and flow.rules.reason) or Cause.NO_WORK.value
                 raise self._source.error(options[0][1], options_need_stages(reason))
-        divided = tuple(f"line {each.statement.node.lineno}: the items " for each in verdicts if each.way == "stages")
+        self.lines_with_stages = {each.statement.node.lineno for each in verdicts if each.way == "stages"}
+        divided = tuple(f"line {line}: the items " for line in self.lines_with_stages)
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
         self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]

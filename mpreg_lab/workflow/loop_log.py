@@ -76,6 +76,7 @@ class LoopLog:
         iterations: The first ones and a failed one, by their numbers.
         total: The number of all iterations. None: it is not known.
         done: The number of those that have had their turn, including the `cached` ones.
+        reused: The number of the first ones that a failed execution has finished, which this one continues.
         here, on_nodes: The iterations in the notebook, and those that nodes have computed.
         first_on_nodes_s: The duration of the first iteration of each node.
         in_order_s: The time of the lines that the notebook has run for the iterations on nodes.
@@ -101,3 +102,4 @@ class LoopLog:
     start_s: float = 0.0
     threads: int = 0
     has_own_bar: bool = False
+    reused: int = 0

@@ -71,7 +71,7 @@ INNER_LEVELS = {
             "lineage",
             "display",
         ),
-        *("workflow parallel", "magics", "*"),
+        *("parallel", "in_order", "workflow", "magics", "*"),
     ),
 }
 """The levels within a package, from the lowest. Each may import itself and those before it. "*": all other modules."""

@@ -199,6 +199,10 @@ class Surveyor(Reader):
                 container.parts -= added
             self.variables, self._stored = variables, outer
 
+    def release(self) -> None:
+        """Let go of the notebook's values. A cycle would keep them alive until the next garbage collection."""
+        vars(self._notebook).clear()
+
     def objects_outside(self, variables: Collection[str] = ()) -> set[Object]:
         """Return the objects of the notebook, of modules, and of all variables except some."""
         values = (value for name, value in self.variables.items() if name not in variables)

@@ -85,7 +85,7 @@ MAX_FAN_OUT = MAX_STEPS
 MOST_ITEMS = 50 * MAX_STEPS
 """The maximum number of items that the notebook reads for a comprehension which then becomes one step."""
 
-_BUILT_INTO_NODES = ("echo", "echos")
+BUILT_INTO_NODES = ("echo", "echos")
 _ALL_VARIABLES = compile("(lambda: 0).__globals__", "<variables>", "eval")
 
 Evaluate = Callable[[CodeType, Mapping[str, object]], object]
@@ -735,7 +735,7 @@ class _Evaluation:
     def _namesakes(self) -> dict[str, Callable[..., Any]]:
         """The user's functions that steps cannot call by name, because each node has a function of that name."""
         names: Any = self._evaluate(_ALL_VARIABLES, self._values)
-        return {name: named_function(name, names[name]) for name in _BUILT_INTO_NODES if callable(names.get(name))}
+        return {name: named_function(name, names[name]) for name in BUILT_INTO_NODES if callable(names.get(name))}
 
     def _add(
         self,
@@ -770,7 +770,7 @@ class _Evaluation:
             if field in line.options:
                 message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
-        if function in _BUILT_INTO_NODES and function in self._namesakes:
+        if function in BUILT_INTO_NODES and function in self._namesakes:
             step = with_sent_function(step, self._namesakes[function])
         if made.items is None:
             made.steps.append(step)

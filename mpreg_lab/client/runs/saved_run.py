@@ -247,7 +247,7 @@ class SavedRun:
             return IterationsRecord(self.record.loop).frame()
         record = with_skipped_calls(self.record)
         if fan_out is None:
-            return sweep_frame(with_other_lines(record), results_of_steps(self.record, self.shown_results()))
+            return sweep_frame(with_other_lines(record), results_of_steps(self.record, self._requested_results()))
         if (staged := self._with_stage(fan_out)) is not None:
             return staged.frame(fan_out)
         if (parameters := self._joined_items(fan_out)) is not None:
@@ -482,7 +482,7 @@ class SavedRun:
         from mpreg_lab.view.reports.files import secrets_in, to_json
 
         record = with_other_lines(self._still) if self.record.loop is None else self._drawn
-        results = self.shown_results()
+        results = self._requested_results()
         if names := secrets_in(record, results):
             warnings.warn(
                 f"the JSON of this run contains what may be a secret: {listed(map(repr, names), 8)}. "
@@ -565,6 +565,10 @@ class SavedRun:
             return IterationsRecord(self.record.loop).results
         shown = {str(name): self._shown(name) for name in self._names_here()}
         return {name: value for name, value in shown.items() if is_worth_showing(self.record, name, value)}
+
+    def _requested_results(self) -> dict[str, Any]:
+        """Return the results for a table or a file that the user has asked for."""
+        return self.shown_results()
 
     def _names_here(self) -> Iterable[str]:
         """Return the steps and fan-outs whose results views show."""

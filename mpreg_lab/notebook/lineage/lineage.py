@@ -336,13 +336,17 @@ class Lineage:
     def follow_rerun(self, first: Run, rerun: Run, outcome: Outcome) -> None:
         """Note that the run of a cell has started again. It has the same arguments, so it can stay outdated."""
         self.settle()
+        earlier = self._of_runs[first]
+        self._follow(_Running(self.begin_again(earlier), rerun, outcome, earlier))
+
+    def begin_again(self, earlier: Execution) -> Execution:
+        """Return the execution of a rerun. See `begin`."""
         self.read_log()
         with self._lock:
-            earlier = self._of_runs[first]
             execution = Execution(earlier.cell, self._inputs_of_rerun(earlier), earlier.passed)
             execution.fed_back = earlier.fed_back
             self._last_rerun = current_cell.request.turn, execution
-        self._follow(_Running(execution, rerun, outcome, earlier))
+            return execution
 
     def _inputs_of_rerun(self, earlier: Execution) -> tuple[Input, ...]:
         """Return the same arguments, but the latest functions and their global variables."""

@@ -34,6 +34,7 @@ from mpreg_lab.notebook import connecting, settings
 from mpreg_lab.notebook.clusters import Notebook, check_variable, keep, members, start, stop
 from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
 from mpreg_lab.notebook.display.run_display import watch
+from mpreg_lab.notebook.in_order.cell_run import CellRun, RerunRequest
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.parallel.magic import Transformers
 from mpreg_lab.support import files
@@ -485,12 +486,17 @@ def _rerun(
     timeout: float | None = None,
     detach: bool = False,
     cluster: str | None = None,
-) -> Run | None:
+) -> object:
     old = notebook.run(run, cluster)
-    if not isinstance(old, Run):
+    if not isinstance(old, Run | CellRun):
         raise MagicError(_ONLY_RECORD.format("rerun", "run again"))
     if from_failed and from_ is not None:
         raise MagicError("%mpreg rerun: --from-failed and --from STEP cannot be combined. Use one of them")
+    if isinstance(old, CellRun):
+        if detach:
+            raise MagicError("%mpreg rerun: the notebook runs the lines of this cell itself. Remove --detach")
+        request = RerunRequest(from_failed, from_, from_outdated, timeout)
+        return old._ended.show_rerun(old, request, notebook, out or settings.current.variable)
     if old.record.loop is not None:
         notebook.say(
             "This repeats the iterations that ran on nodes, with their original functions, and assigns no variable. "

@@ -5,11 +5,12 @@ from __future__ import annotations
 import ast
 import random
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from types import CodeType, FunctionType
 from typing import Any
 
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.libraries import conventions
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
@@ -32,29 +33,49 @@ _WIDEST = 50
 
 def describe(source: str, filename: str, globals_: dict[str, Any], options: CellOptions) -> str:
     """Return the report on a cell, whose magics IPython has translated. Its text must be in `linecache`."""
+    statements = parse_module(source, filename).body
+    if not (loops := loops_in(statements)):
+        return "The cell has no loop outside of functions. Loops in functions are examined only when the cell runs."
+    report = []
+    for loop in loops:
+        above = [statement for statement in statements if statement.lineno < loop.node.lineno]
+        lines = _report_below(above, loop, filename, globals_, options)
+        if _is_parallel(loop, lines) and LoopNodes(options, globals_).use_cache:
+            from .cached_loops import predict  # It imports the client.
+
+            lines += predict(loop, above, filename, globals_, options)
+        report += [*lines, ""]
+    return "\n".join([*report, _LEGEND])
+
+
+def loops_in(statements: Sequence[ast.stmt]) -> list[WrittenLoop]:
+    """Return the loops of some statements, in the order of their lines."""
     loops: list[WrittenLoop] = []
 
     def register(loop: WrittenLoop) -> int:
         loops.append(loop)
         return 0
 
-    rewrite(parse_module(source, filename), register)
-    if not loops:
-        return "The cell has no loop outside of functions. Loops in functions are examined only when the cell runs."
-    statements = parse_module(source, filename).body
-    report = []
-    for loop in sorted(loops, key=lambda loop: loop.node.lineno):
-        namespace = dict(globals_)
-        above = [statement for statement in statements if statement.lineno < loop.node.lineno]
-        for statement in above:
-            _pretend(statement, namespace, filename)
-        lines = list(_report(loop, namespace, globals_, options, filename))
-        if lines[0].startswith(f"{loop.title}: parallel") and LoopNodes(options, globals_).use_cache:
-            from .cached_loops import predict  # It imports the client.
+    rewrite(ast.Module(copied_tree(list(statements)), []), register)
+    return sorted(loops, key=lambda loop: loop.node.lineno)
 
-            lines += predict(loop, above, filename, globals_, options)
-        report += [*lines, ""]
-    return "\n".join([*report, _LEGEND])
+
+def would_be_parallel(above: Sequence[ast.stmt], loop: WrittenLoop, filename: str, globals_: dict[str, Any]) -> bool:
+    """Whether a loop below some statements is expected to have work for the nodes."""
+    return _is_parallel(loop, _report_below(above, loop, filename, globals_, CellOptions()))
+
+
+def _report_below(
+    above: Sequence[ast.stmt], loop: WrittenLoop, filename: str, globals_: dict[str, Any], options: CellOptions
+) -> list[str]:
+    namespace = dict(globals_)
+    for statement in above:
+        _pretend(statement, namespace, filename)
+    return list(_report(loop, namespace, globals_, options, filename))
+
+
+def _is_parallel(loop: WrittenLoop, report: list[str]) -> bool:
+    return report[0].startswith(f"{loop.title}: parallel")
 
 
 def _pretend(statement: ast.stmt, namespace: dict[str, Any], filename: str) -> None:

@@ -8,31 +8,26 @@ from __future__ import annotations
 
 import ast
 import builtins
-import contextvars
 import importlib
 import sys
-import threading
 from collections.abc import Callable
 from contextlib import ExitStack
 from itertools import count
 from typing import TYPE_CHECKING
 
-from mpreg_lab import runtime, terminal
+from mpreg_lab import terminal
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.display.progress_display import graph_headers
-from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, graph_views, in_progress
-from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage.cell_log import log_of
 from mpreg_lab.notebook.lineage.cell_names import cell_names
-from mpreg_lab.notebook.output import kept_output, outlets
+from mpreg_lab.notebook.output import outlets
 from mpreg_lab.support.frames import without_collections
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.formats.style import listed
-from mpreg_lab.view.summaries.statements import ObservedRecord
 
 from .header import CellHeader
+from .live_view import LiveView
 from .observed_run import CellVariables, ObservedRun
 from .observer import Observer
 from .statements import inputs_of, read_statements
@@ -44,8 +39,6 @@ if TYPE_CHECKING:
 
 _MARKS = "__mpreg_marks__"
 """The built-in name of `_marks`. It stays until the end of the cell, even if that unloads the extension."""
-_REST = 50
-"""An update is followed by this multiple of its processor time without one, because the cell needs the interpreter."""
 _marks: dict[int, CellGraph] = {}
 _numbers = count()
 
@@ -76,7 +69,7 @@ class CellGraph:
         self._logged = log_of(shell.user_ns).current
         self._guard = ViewGuard()
         self._header = CellHeader(self._observer, self._guard)
-        self._live: _LiveView | None = None
+        self._live: LiveView | None = None
         self._raw_cell: str | None = None
         """The text by which its end is recognised. None: it has not begun, or is silent."""
         self._last = len(written.body) - 1
@@ -138,7 +131,7 @@ class CellGraph:
             self._guard.draw(self._say_outdated)
 
     def _open(self) -> None:
-        self._live = _LiveView(self._header, self._variables, self._guard)
+        self._live = LiveView(self._header, self._variables, self._guard)
         self._undo.callback(self._live.stop)
         self._live.start()
 
@@ -206,94 +199,3 @@ def _call_on_error(result: ExecutionResult, callback: Callable[[], None], undo: 
 
     result.__class__ = type(kind.__name__, (kind,), {"__setattr__": set_attribute})
     undo.callback(setattr, result, "__class__", kind)
-
-
-class _LiveView:
-    """The widget at the top of the cell, and the output below it for saved notebooks."""
-
-    def __init__(self, header: CellHeader, variables: CellVariables, guard: ViewGuard) -> None:
-        from mpreg_lab.notebook.widgets.run_view import RunView  # An error of its libraries is one of the view.
-
-        self._header = header
-        self._record = header.record()
-        self._guard = guard
-        self._outdated = ""
-        self._saved = CellOutput()
-        self._stopped = threading.Event()
-        self._drawing = threading.Lock()
-        self._view = RunView(
-            self._record,
-            cancel=header.cancel,
-            stack=lambda row: header.stack(self._record, row),
-            fetch=lambda step: variables.result(self._record, step),
-            items=variables.page,
-            folds_when_done=settings.current.finished == "folded",
-        )
-        self._offer_cancel()
-        guard.widgets.add(self._view)
-        graph_views.add(self)
-        current_cell.release_with_cell(self._release)
-
-    def _release(self) -> None:
-        graph_views.discard(self)
-        self._view.close()
-
-    def start(self) -> None:
-        """Display the view, and update it until `stop`."""
-        if kept_output.current is None:
-            self._display()
-        else:
-            kept_output.current.keep_at_top(lambda: self._guard.draw(self._display))
-        here = contextvars.copy_context().run  # The context identifies the cell for the kernel.
-        threading.Thread(target=here, args=(self._follow,), name="mpreg-graph", daemon=True).start()
-
-    def _display(self) -> None:
-        bundle, metadata = self._view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
-        outlets.show(bundle | {"text/plain": ""}, metadata=metadata, raw=True)
-        self._saved = CellOutput()
-        if not is_in_nbval():  # It ignores the update of an output.
-            self._saved.show(in_progress("The cell was running"), awaits=self._view)
-
-    def _follow(self) -> None:
-        shown: object = None
-        is_behind = False
-        rest_s = EVERY_S
-        while not self._stopped.wait(rest_s):
-            began_s = runtime.thread_time()
-            with self._drawing:
-                version = self._header.version()
-                if (is_behind or version != shown) and not self._stopped.is_set():
-                    shown = version
-                    is_behind = bool(self._guard.draw(lambda: self._update(self._header.record())))
-            rest_s = max(EVERY_S, _REST * (runtime.thread_time() - began_s))
-
-    def _update(self, record: ObservedRecord) -> bool:
-        self._record = record
-        is_behind = self._view.update(record, record.small_results())
-        self._offer_cancel()
-        self._view.show_alerts(record)
-        return is_behind
-
-    def _offer_cancel(self) -> None:
-        others = [action for action in self._view.actions if action != "cancel"]
-        self._view.actions = ["cancel", *others] if self._header.can_cancel else others
-
-    def show_alerts(self) -> None:
-        """Update the alerts of the header, because another cell may have outdated this one."""
-        if self._record.outdated != self._outdated:
-            self._outdated = self._record.outdated
-            self._guard.draw(self._view.show_alerts, self._record)
-
-    def stop(self) -> None:
-        """End the updates, and wait for one that is in progress."""
-        self._stopped.set()
-        with self._drawing:
-            pass
-
-    def show_end(self, run: ObservedRun) -> None:
-        """Show the final state in both outputs."""
-        self._guard.draw(self._update, run.record)
-        self._outdated = run.record.outdated
-        bundle = run._bundle()
-        self._saved.show(bundle)
-        self._view.offer_saved(lambda: bundle)

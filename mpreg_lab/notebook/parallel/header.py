@@ -1,8 +1,8 @@
-"""The one header of a `%%mpreg_parallel --graph` cell. It takes the place of the cell's progress line."""
+"""The one header of a cell that the notebook runs in order. It takes the place of the cell's progress line."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING
 
 from mpreg_lab.client.runs.stuck import RunningStep
@@ -18,9 +18,14 @@ if TYPE_CHECKING:
 
 
 class CellHeader:
-    """Adds the waits of a cell and its gain to what its observer knows. Implements `GraphHeader`."""
+    """Adds the waits of a cell and its gain to what its observer knows. Implements `GraphHeader`.
 
-    def __init__(self, observer: Observer, guard: ViewGuard) -> None:
+    Args:
+        stop: Ends the cell, also during a line in the notebook. None: only work on nodes can be cancelled.
+    """
+
+    def __init__(self, observer: Observer, guard: ViewGuard, stop: Callable[[], object] | None = None) -> None:
+        self._stop = stop
         self._observer = observer
         self._guard = guard
         self._wait: Progress | None = None
@@ -50,13 +55,17 @@ class CellHeader:
 
     @property
     def can_cancel(self) -> bool:
-        """Whether nodes are working. Only Stop ends a line that runs in the notebook."""
+        """Whether the view offers Cancel."""
+        if self._stop is not None:
+            return self._observer.is_running
         progress = self._progress
         return progress is not None and progress.line().can_cancel
 
     def cancel(self) -> None:
-        """Cancel the work on nodes, which raises an exception in the cell."""
-        if (progress := self._progress) is not None:
+        """Cancel the work, which raises an exception in the cell."""
+        if self._stop is not None:
+            self._stop()
+        elif (progress := self._progress) is not None:
             progress.cancel()
 
     def version(self) -> object:

@@ -15,7 +15,6 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
-from itertools import count
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import runtime
@@ -41,8 +40,6 @@ _MARK = "__mpreg_parallel__"
 _BEFORE_MAGIC = "__mpreg_before_magic__"
 _RUN_PYTHON = ("%%time", "%%capture")
 """The magics that let IPython transform their cell."""
-_MOST_SITES = 1024
-"""A cell can run another one, so loops are kept beyond the end of a cell."""
 
 
 class Flags(NamedTuple):
@@ -177,8 +174,6 @@ class Transformers(ast.NodeTransformer):
 
     def __init__(self, shell: InteractiveShell) -> None:
         self._shell = shell
-        self._sites: dict[int, Any] = {}
-        self._numbers = count()
         self._running: Cell | None = None
         self._report: Report | None = None
         self._timed_line = 0
@@ -195,7 +190,8 @@ class Transformers(ast.NodeTransformer):
         shell.ast_transformers.insert(0, self)
         undo.callback(self._remove)
         undo.callback(self._undo.close)
-        self._add_builtins({_MARK: _say_not_rewritten})
+        self._add_builtins({_MARK: _say_not_rewritten, _BEFORE_MAGIC: self._before_magic})
+        undo.callback(_remove_sites)
         shell.events.register("post_run_cell", self._after_cell)
         undo.callback(shell.events.unregister, "post_run_cell", self._after_cell)
         kept_output.install(shell, undo)  # After the last words of a cell.
@@ -230,7 +226,7 @@ class Transformers(ast.NodeTransformer):
             if lines[position].split()[0] not in _RUN_PYTHON:
                 return lines
             return [lines[position], lines[0], *lines[position + 1 :]]
-        body = _dedented(lines[1:])
+        body = dedented(lines[1:])
         if position == len(lines) - 1 and body:
             # IPython accepts `ls` for `%ls` only in a cell of one line, and the mark is a second one.
             python = self._shell.input_transformer_manager.transform_cell(body[-1])
@@ -262,9 +258,10 @@ class Transformers(ast.NodeTransformer):
         began_s = runtime.monotonic()  # The first cell also waits for these imports.
         with importing_much():
             from mpreg_lab.cells.reading.trees import copied_tree
-            from mpreg_lab.parallel_loops.analysis.rewriting import CLOCK, SITES, rewrite
+            from mpreg_lab.parallel_loops.analysis.rewriting import rewrite
             from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
 
+            from . import sites
             from .report import Report
             from .shown_values import lines_with_values, reason_for
 
@@ -275,7 +272,7 @@ class Transformers(ast.NodeTransformer):
         graph = None
         if flags is not None:
             given = _flags_in(flags, self._shell)
-            self._running = Cell(given.options, self._shell.user_ns, self._add_site)
+            self._running = Cell(given.options, self._shell.user_ns, sites.add_site)
             _make_room_for_progress()
             if given.graph or given.out:
                 graph = self._new_graph(written, self._running, given)
@@ -286,10 +283,7 @@ class Transformers(ast.NodeTransformer):
             shown_lines = lines_with_values(cell, self._shell.ast_node_interactivity)
         running = self._running
         assert running is not None
-        for oldest in list(self._sites)[:-_MOST_SITES]:
-            del self._sites[oldest]
-        if vars(builtins).get(SITES) is not self._sites:
-            self._add_builtins({SITES: self._sites, CLOCK: runtime.monotonic, _BEFORE_MAGIC: self._before_magic})
+        sites.begin_cell()
 
         def register(loop: Any) -> int:
             if loop.kind == "for" and loop.obstacle is None:
@@ -312,11 +306,6 @@ class Transformers(ast.NodeTransformer):
         except Exception as error:  # noqa: BLE001  # The view is worth less than the cell.
             _say(f"This cell runs without its graph, because {MAGIC} could not read it: {error!r:.200}")
             return None
-
-    def _add_site(self, site: object) -> int:
-        number = next(self._numbers)
-        self._sites[number] = site
-        return number
 
     def _seed_until_end_of_cell(self, seed: int, cell: ast.Module) -> None:
         from mpreg_lab.cells.reading.seeds import seeded_in
@@ -345,6 +334,11 @@ class Transformers(ast.NodeTransformer):
         for name, value in values.items():
             setattr(builtins, name, value)
             self._undo.callback(vars(builtins).pop, name, None)
+
+
+def _remove_sites() -> None:
+    if (sites := sys.modules.get(f"{__package__}.sites")) is not None:  # Otherwise, no cell has been rewritten.
+        sites.remove_sites()
 
 
 def _make_room_for_progress() -> None:
@@ -383,7 +377,7 @@ def _say(text: str) -> None:
     terminal.say(text, sys.stderr)
 
 
-def _dedented(lines: list[str]) -> list[str]:
+def dedented(lines: list[str]) -> list[str]:
     """Remove the indentation of the first line from all lines, as IPython does for a cell."""
     first = next((line for line in lines if line.strip()), "")
     indentation = first[: len(first) - len(first.lstrip(" \t"))]

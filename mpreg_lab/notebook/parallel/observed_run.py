@@ -1,4 +1,4 @@
-"""The run of a `%%mpreg_parallel --graph` cell, and its tab Results.
+"""The run of a cell that the notebook has run in order, and its tab Results.
 
 Both keep only the names of variables, and read the values from the notebook when the user asks for them.
 """
@@ -56,8 +56,7 @@ class CellVariables:
 
     def values(self, record: ObservedRecord) -> dict[str, Any]:
         """Return the present values of the variables whose statements have run."""
-        ended = [name for name, row in record.writers.items() if record.table.ended_s[row] is not None]
-        values = {name: self._namespace.get(name, _MISSING) for name in ended}
+        values = {name: self._namespace.get(name, _MISSING) for name in record.writers if name in record.assigned}
         return {name: value for name, value in values.items() if value is not _MISSING}
 
     def result(self, record: ObservedRecord, step: str) -> Rendered:

@@ -1,4 +1,4 @@
-"""Notes when the statements of a `%%mpreg_parallel --graph` cell run, and what becomes of their loops.
+"""Notes when the statements of a cell run in the notebook, and what becomes of their loops.
 
 The thread of the cell writes, and any thread can ask for a record. No value of the user is read.
 """
@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import builtins
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
@@ -17,6 +17,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.output import failure
+from mpreg_lab.errors import RunCancelledError, RunTimeoutError
 from mpreg_lab.libraries import catalog
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, WrittenLoop, function_in
 from mpreg_lab.parallel_loops.runtime.reporting.messages import cause_of
@@ -24,7 +25,7 @@ from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.iterations import IterationsRecord, total_of
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_line
-from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedLoop, ObservedRecord, Statement
+from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedCall, ObservedLoop, ObservedRecord, Statement
 from mpreg_lab.workflow.loop_log import LoopLog
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, Usage
 from mpreg_lab.workflow.steps.masking import Mask
@@ -38,6 +39,7 @@ SLOW_S = 0.25
 """The box of a loop that has run in order for so long says why, and the header counts its iterations."""
 _NO_GAIN = "nodes were not expected to save time"
 _OTHER_FORM = "the magic leaves this form of loop to Python"
+_CANCELLATIONS = (KeyboardInterrupt, CancelledError, asyncio.CancelledError, RunCancelledError, RunTimeoutError)
 _COLLECTS = ("append", "extend", "add")
 
 
@@ -66,13 +68,21 @@ class _Loop:
 class Observer:
     """Follows one execution of a cell.
 
+    Args:
+        left_out: The states of the statements that a rerun does not repeat, by their positions.
+
     Attributes:
         position: The position of the statement that is running, or that ran last. -1 before the first.
+        calls: Returns the calls that nodes make for the statements.
+        reasons: Why the notebook has repeated such a call, by the position of its statement.
     """
 
-    def __init__(self, statements: Sequence[Statement]) -> None:
+    def __init__(self, statements: Sequence[Statement], left_out: Mapping[int, StepState] | None = None) -> None:
         self._statements = statements
-        self._states = [StepState()] * len(statements)
+        self._left_out = left_out or {}
+        self._states = [self._left_out.get(position, StepState()) for position in range(len(statements))]
+        self.calls: Callable[[], Sequence[ObservedCall]] = tuple
+        self.reasons: Mapping[int, str] = {}
         self._loops: dict[tuple[int, int], _Loop] = {}
         self._doubts: Sequence[str] = () if remarks.doubts is None else remarks.doubts
         self._status = RunStatus.RUNNING
@@ -96,12 +106,19 @@ class Observer:
         self.read_clocks()
         now_s = self._now_s
         for following in range(self.position + 1, position + 1):
+            if following in self._left_out:
+                continue
             self._end_statement(StepStatus.DONE)
             self._states[following] = StepState(
                 status=StepStatus.RUNNING, node=NOTEBOOK, attempts=1, ready_s=now_s, sent_s=now_s, started_s=now_s
             )
             self._earlier_processor_s = self._processor_s
             self.position = following
+
+    def end_statement(self) -> None:
+        """Note that the current statement has succeeded. Otherwise, it lasts until the next one begins."""
+        self.read_clocks()
+        self._end_statement(StepStatus.DONE)
 
     def read_clocks(self) -> None:
         """Note the time at which the current statement may have ended."""
@@ -115,7 +132,7 @@ class Observer:
         self._is_stopped = True
 
     def _end_statement(self, status: StepStatus, error: BaseException | None = None) -> None:
-        if self.position >= 0:
+        if self.position >= 0 and self._states[self.position].status is StepStatus.RUNNING:
             self._states[self.position] = replace(
                 self._states[self.position],
                 status=status,
@@ -131,7 +148,7 @@ class Observer:
         if error is None:
             self._end_statement(StepStatus.DONE)
             self._status = RunStatus.DONE
-        elif isinstance(error, KeyboardInterrupt | CancelledError | asyncio.CancelledError):
+        elif isinstance(error, _CANCELLATIONS):
             self._end_statement(StepStatus.CANCELLED)
             self._status = RunStatus.CANCELLED
         else:
@@ -139,7 +156,7 @@ class Observer:
             self._status = RunStatus.FAILED
             rest = StepState(status=StepStatus.SKIPPED, because=self._statements[self.position].name)
         for position in range(self.position + 1, len(self._states)):
-            self._states[position] = rest
+            self._states[position] = self._left_out.get(position, rest)
 
     def note_loop(self, written: WrittenLoop, execution: LoopExecution, has_ended: bool) -> None:
         """Note the beginning or the end of a loop of the current statement."""
@@ -149,7 +166,7 @@ class Observer:
             loop.began_s = runtime.monotonic()
             loop.running = execution
             return
-        if execution.has_used_nodes:
+        if execution.has_used_nodes or execution.logbook.is_sweep:
             loop.log = execution.logbook.log
             loop.executions += 1
             self._done += loop.log.done
@@ -160,14 +177,21 @@ class Observer:
 
     # --- on any thread ---
 
+    @property
+    def is_running(self) -> bool:
+        """Whether the cell has not ended."""
+        return self._status is RunStatus.RUNNING
+
     def version(self) -> object:
         """Return a value that changes when a new record would show something else."""
         loops = list(self._loops.copy().values())
         if any(_uses_nodes(loop.running) for loop in loops):
             return runtime.monotonic()
+        calls = [call.state.status for call in self.calls()]
         in_order = self.line_in_order()
         executions = sum(loop.executions for loop in loops)
-        return self.position, executions, self._why_in_order(self.position, loops), in_order and in_order.done
+        why = self._why_in_order(self.position, loops)
+        return self.position, executions, why, in_order and in_order.done, calls
 
     def progress(self) -> LoopProgress | None:
         """Return the progress of the running loop that has used nodes. None: there is none."""
@@ -196,10 +220,10 @@ class Observer:
         loops = list(self._loops.copy().values())
         statements = list(self._statements)
         for position, statement in enumerate(statements):
-            if why := self._why_in_order(position, loops):
+            if why := self._why_in_order(position, loops) or self.reasons.get(position, ""):
                 statements[position] = statement._replace(caption=replace(statement.caption, why_whole=why))
         on_nodes = list(filter(None, map(_observed, loops)))
-        record = ObservedRecord(statements, self._states.copy(), on_nodes, self._began_at)
+        record = ObservedRecord(statements, self._states.copy(), on_nodes, self._began_at, self.calls())
         left = sum(total_of(loop.log) - loop.log.done for loop in loops if loop.log is not None)
         record.iterations = self._done, self._done + left
         record.add_notices(as_notices(NoticeKind.CODE, list(self._doubts)))
@@ -218,7 +242,7 @@ class Observer:
         if not own and self._statements[position].is_loop and state.status is StepStatus.DONE:
             return _OTHER_FORM if (state.ended_s or 0.0) - (state.started_s or 0.0) >= SLOW_S else ""
         # A loop around a parallel one needs no reason.
-        own = [loop for loop in own if loop.log is not None or _uses_nodes(loop.running)] or own
+        own = [loop for loop in own if (loop.log and loop.log.on_nodes.count) or _uses_nodes(loop.running)] or own
         reasons = [(loop.in_order_s, loop.why) for loop in own]
         for loop in own:
             if (running := loop.running) is not None:
@@ -245,7 +269,8 @@ def _uses_nodes(execution: LoopExecution | None) -> bool:
 
 def _observed(loop: _Loop) -> ObservedLoop | None:
     running = loop.running
-    log = running.logbook.log if running is not None and _uses_nodes(running) else loop.log
+    is_shown = running is not None and (running.logbook.is_sweep or _uses_nodes(running))
+    log = running.logbook.log if running is not None and is_shown else loop.log
     if log is None:
         return None
     iterations = loop.iterations
@@ -268,8 +293,10 @@ def _work_of(written: WrittenLoop, log: LoopLog) -> str:
     work = {each.number: each.code.strip() for each in log.lines if "work" in each.parts}
     calls = sorted(call for call in _calls_in(written.node) if call.line in work)
     numbers = sorted({call.line for call in calls} or work)
-    if len(numbers) <= 1:
-        return work[numbers[0]] if numbers else "the loop"
+    if not numbers:  # It has not been divided, because it has stayed in the notebook.
+        return ", ".join(dict.fromkeys(f"{call.name}()" for call in sorted(_calls_in(written.node)))) or "the loop"
+    if len(numbers) == 1:
+        return work[numbers[0]]
     # Only whole iterations are timed, so no single line may stand above their times.
     names = ", ".join(dict.fromkeys(f"{call.name}()" for call in calls))
     return f"lines {numbers[0]}\N{EN DASH}{numbers[-1]}{': ' * bool(names)}{names}"

@@ -1,4 +1,4 @@
-"""Reads the boxes and arrows of `%%mpreg_parallel --graph` from the text of the cell.
+"""Reads the boxes and arrows of a cell that the notebook runs in order from its text.
 
 A wrong guess costs an arrow and never a result, so no statement is refused or joined.
 """
@@ -44,6 +44,7 @@ class _Names(NamedTuple):
     reads: set[str]
     writes: tuple[str, ...]
     replaces: set[str]
+    changes: frozenset[str] = frozenset()
 
 
 def read_statements(nodes: Sequence[ast.stmt], source: str, namespace: Mapping[str, object]) -> list[Statement]:
@@ -75,7 +76,8 @@ def read_statements(nodes: Sequence[ast.stmt], source: str, namespace: Mapping[s
             name = f"{name} ({counts[name]})"  # It must not look like the step of a variable or of an item.
         writes = () if isinstance(node, _Import | _Definition) else own.writes
         reads = frozenset(own.reads)
-        statements.append(Statement(StepName(name), caption, tuple(sorted(needs)), writes, _is_loop(node), reads))
+        needed = tuple(sorted(needs))
+        statements.append(Statement(StepName(name), caption, needed, writes, _is_loop(node), reads, own.changes))
     return statements
 
 
@@ -119,7 +121,7 @@ def _read(reader: Reader, node: ast.stmt, *, is_last: bool) -> _Names:
     aliases = [name for name, value in reader.variables.items() if value in values] if values else []
     writes = tuple(dict.fromkeys([*changed, *effects.assigns, *aliases]))
     replaces = effects.certain.union(aliases, set(reads).intersection(writes))
-    return _Names(set(reads), writes, replaces)
+    return _Names(set(reads), writes, replaces, frozenset((*changed, *aliases)))
 
 
 def _with_names_of_functions(reader: Reader, names: Iterable[str]) -> list[str]:

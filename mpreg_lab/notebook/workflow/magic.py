@@ -1,5 +1,6 @@
-"""Runs a cell of `%%mpreg_workflow` in six phases: options, read, build, submit, show, assign.
+"""Runs a cell of `%%mpreg_workflow` on one of two paths, which `paths.py` chooses. See `in_order` for the other one.
 
+On this path, all lines are steps, and a cell has six phases: options, read, build, submit, show, assign.
 `WorkflowOptions`, `read_cell` and `build` give a workflow and its cluster, and submit nothing. Another magic can use
 them alone. If a line below the steps needs the notebook, `divided_cell.py` takes the parts through these phases.
 """
@@ -7,6 +8,7 @@ them alone. If a line below the steps needs the notebook, `divided_cell.py` take
 from __future__ import annotations
 
 from contextlib import ExitStack
+from functools import partial
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.workflows.outcome import Outcome
@@ -17,24 +19,33 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.clusters import AnyCluster, is_connection
 from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
+from mpreg_lab.notebook.earlier_runs import UsedResults, names_of_cell
+from mpreg_lab.notebook.in_order.cell_text import CellText
+from mpreg_lab.notebook.in_order.magic import CellInOrder, Flags
 from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.lineage.remote_names import RemoteNames
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
 from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .building import BuiltWorkflow, build, say_what_ran_here, uses_cache
-from .divided_cell import read_or_divide
-from .options import can_use_threads
-from .reading import ReadCell, WorkflowCell, say_doubts
+from .options import WorkflowOptions, can_use_threads
+from .paths import choose_path
+from .reading import ReadCell, WorkflowCell, read_quietly, say_doubts
 from .resumed_cell import ResumedCell
-from .submitting import Submission, outdated_inputs, record_cell, submit
+from .submitting import Submission, begin_execution, outdated_inputs, record_cell, submit
 
 
 def run_cell(cell: WorkflowCell) -> object:
     """Run a cell whose options have been read, and return its value."""
+    __tracebackhide__ = True
     with cell.without_traceback():
-        read = read_or_divide(cell)
+        read = choose_path(cell)
+    if isinstance(read, CellText):
+        return _run_in_order(cell, read)
     if read is None:
         _keep_without_steps(cell, Outcome())
         return None
@@ -45,6 +56,31 @@ def run_cell(cell: WorkflowCell) -> object:
     if cell.parts.run is None:
         _keep_without_steps(cell, read.outcome)
     return value
+
+
+def _run_in_order(cell: WorkflowCell, text: CellText) -> object:
+    __tracebackhide__ = True
+    options, variables = cell.options, cell.variables
+    names = cell_names(variables)
+    with cell.without_traceback():
+        # An earlier cell with `--no-assign` has left its names to workflow cells.
+        mentioned, used = names_of_cell(cell.text, variables), UsedResults()
+        earlier = names.values_for(mentioned, used, RemoteNames(lambda: None))
+        origins = names.origins(mentioned.read, earlier)
+        variables.update(earlier)
+        names.lineage.note_assigned({name: source for name, source in origins.items() if name in earlier})
+        reads = {name for statement in text.statements for name in statement.reads}
+        execution = begin_execution(cell, text.variables, reads, origins, (), used)
+    loops = CellOptions(options.jobs, always=options.always, cluster=options.cluster or settings.current.cluster)
+    flags = Flags(options.name, options.notebook, loops, options.out, options.timeout)
+    return CellInOrder(cell.shell, text, flags, partial(_as_workflow, options, cell.text), cell.outdated).run(execution)
+
+
+def _as_workflow(options: WorkflowOptions, text: str) -> Workflow:
+    """Return the steps that `--dry-run` would show for a cell."""
+    dry = WorkflowCell(WorkflowOptions(options.notebook, options.name, dry_run=True), text[1:])
+    read = read_quietly(dry)
+    return Workflow(()) if read is None else build(read).workflow
 
 
 def _run_read(read: ReadCell) -> object:

@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, contextmanager
 from functools import cache, partial
 from importlib.machinery import ModuleSpec
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.early_values import Replacements
@@ -40,6 +40,9 @@ from mpreg_lab.workflow.steps.attributes import look_up
 
 from .options import WorkflowOptions
 from .parts import CellParts
+
+if TYPE_CHECKING:
+    from IPython.core.interactiveshell import InteractiveShell
 
 _FUTURE = re.compile(r"^\s*from __future__ import .*\bannotations\b", re.MULTILINE)
 _CACHE_OPTION = re.compile(r"\bcache\s*\(|\|\s*cache\b")
@@ -80,6 +83,12 @@ class WorkflowCell:
         self.left_out = ""
         """See `Run._left_out`."""
         self.parts = CellParts(self.text, self.variables)
+
+    @property
+    def shell(self) -> InteractiveShell:
+        """The shell of its notebook."""
+        found: InteractiveShell = self.options.notebook.names["get_ipython"]()
+        return found
 
     @property
     def has_own_variables(self) -> bool:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack
 from functools import partial
 from typing import NamedTuple
@@ -19,7 +19,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of
 from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, displays_of, shown_if_slow
-from mpreg_lab.notebook.earlier_runs import item_of, variable_of
+from mpreg_lab.notebook.earlier_runs import UsedResults, item_of, variable_of
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
 from mpreg_lab.notebook.lineage.changed_inputs import check_cells
@@ -159,7 +159,11 @@ def outdated_inputs(built: BuiltWorkflow, cluster: AnyCluster) -> dict[StepName,
 def record_cell(built: BuiltWorkflow) -> BuiltCell:
     """Return the cell as later cells know it, and warn of the outdated names that it uses."""
     read, cell = built.read, built.read.cell
-    execution = _begin_execution(built) if cell.continues is None else cell.continues.execution
+    if cell.continues is None:
+        in_functions = {used for use in built.outcome.uses.statements for used in use.names}
+        execution = begin_execution(cell, built.outcome.names, in_functions, read.origins, built.items, read.used)
+    else:
+        execution = cell.continues.execution
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     mentioned = read.mentioned
     early = (mentioned.assigned & mentioned.read) - read.earlier.keys()
@@ -172,25 +176,37 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     return noted
 
 
-def _begin_execution(built: BuiltWorkflow) -> Execution:
-    """Add the cell to the lineage, with the executions from which it has its names."""
-    read, cell, variables = built.read, built.read.cell, built.read.cell.variables
+def begin_execution(
+    cell: WorkflowCell,
+    assigned: Collection[str],
+    in_functions: set[str],
+    known: dict[str, Execution],
+    items: Sequence[tuple[Run, str]],
+    results: UsedResults,
+) -> Execution:
+    """Add a cell to the lineage, with the executions from which it has its names, and warn of the outdated ones.
+
+    Args:
+        in_functions: The variables that its functions use.
+        known, results: See `ReadCell.origins` and `ReadCell.used`.
+        items: See `BuiltWorkflow`.
+    """
+    variables = cell.variables
     names = cell_names(variables)
     lineage = names.lineage
-    in_functions = {used for use in built.outcome.uses.statements for used in use.names}
     passed = lineage.read_workflow(cell.text, assigns=cell.options.assign)
-    origins = names.origins((in_functions | passed.reads) - built.outcome.names.keys(), ()) | read.origins
+    origins = names.origins((in_functions | passed.reads) - {*assigned}, ()) | known
     # A lambda in a loop mentions the loop's variable, but never sees its value from an earlier cell.
     of_loops = {used for used, write in passed.writes.items() if write.kind == "item"} - passed.reads
     written = {(used, source): repr(used) for used, source in origins.items() if used not in of_loops}
-    for run, key in built.items:
+    for run, key in items:
         # A run that was kept from an earlier execution is used on purpose, so it is not outdated.
         if (source := lineage.execution_of(run)) is not None and source is source.cell.latest:
             written[key, source] = item_of(variable_of(run, variables) or "run", key)
     number = current_cell.number(variables)
-    execution = lineage.begin(cell.text, cell.options.name, number, built.outcome.names, written, passed)
+    execution = lineage.begin(cell.text, cell.options.name, number, assigned, written, passed)
     check_cells(lineage, upstream(execution), variables, only_files=True)
-    found = [(lineage.execution_of(run), step) for (run, step), why in read.used.reasons.items() if why]
+    found = [(lineage.execution_of(run), step) for (run, step), why in results.reasons.items() if why]
     said = {(source, step) for source, step in found if source is not None and lineage.can_ask_cache(source)}
     by_cause: dict[str, list[str]] = {}
     for used, source in filter(written.__contains__, execution.inputs):

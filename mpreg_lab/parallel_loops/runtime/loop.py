@@ -111,6 +111,8 @@ class LoopExecution:
         """What the iterations of a comprehension have appended, as far as they did not run in the cell."""
         peek = peek or (lambda: self._variables)
         self.logbook = Logbook(title, node, peek if private is None else None, self.values)
+        self.collected: Any = None
+        """The list, set or dict of a comprehension so far, if it is a sweep."""
         self.progress: LoopProgress | None = None
         self.size = 1
         """The number of items in the next stretch in the notebook."""
@@ -152,8 +154,9 @@ class LoopExecution:
     def begin_stretch(self) -> None:
         """Begin to measure the next `size` iterations in the notebook."""
         self.logbook.begin_stretch()
-        self.logbook.is_detailed &= self.reason is None or self.has_used_nodes
-        if self.logbook.is_detailed and self.iteration_s < _STRETCH_S:
+        is_sweep = self.logbook.is_sweep
+        self.logbook.is_detailed &= is_sweep or self.reason is None or self.has_used_nodes
+        if self.logbook.is_detailed and self.iteration_s < _STRETCH_S and not is_sweep:
             is_in_vain = self.has_stayed_before or self.planner.done > _MOST_LOGGED_IN_VAIN
             will_stay = self.planner.prepared is None and is_in_vain
             self.logbook.is_detailed = not will_stay and not self._nest.budget.is_spent
@@ -237,6 +240,9 @@ class LoopExecution:
             The iterables with the items that the cell must run next. None after an iteration that it need not run.
         """
         items = iterator_of(source)
+        if reused := self.logbook.log.reused:
+            next(islice(self.sources.counted(items), reused - 1, None), None)
+            self.planner.done = reused
         is_parallel = self.begins_in_parallel()
         while not self._is_complete:
             if is_parallel:

@@ -107,6 +107,9 @@ class GuardingObserver(Observer):
             super().remove(names[0], own=True)
             resolve_name(function)(*names, **options)  # Inside a report, it is not put off.
 
+    def end_of_call(self) -> None:
+        """Note that the work has returned. What is reported from now on has already happened."""
+
     def end_iteration(self, reason: str) -> NoReturn:
         """Leave the iteration to the notebook."""
         self.refused = self.refused or reason

@@ -38,6 +38,7 @@ from .loaded import LoadedWork, running
 from .native_calls import reporting_paths
 from .own_items import OwnItems
 from .places import Places, is_constant, is_same_state, shallow_state
+from .reading_only import ReadingObserver
 from .removals import GuardingObserver, NeedsNotebook, under_imported_names
 from .results import BatchResult, Packed, Packer, note_with
 from .rows import Row
@@ -92,6 +93,7 @@ class Hints(NamedTuple):
         seed_of_cell: The number after `--seed`, which 0.6.0 gave to each loop of the cell.
         has_timeout: Whether a batch can be cancelled although the notebook needs it.
         is_independent: Whether the cell has `--independent`.
+        only_reads, may_query: For a call ahead of its line. See `ReadingObserver`.
     """
 
     is_last: bool = False
@@ -99,6 +101,8 @@ class Hints(NamedTuple):
     seed_of_cell: int | None = None
     has_timeout: bool = False
     is_independent: bool = False
+    only_reads: bool = False
+    may_query: bool = False
 
 
 @dataclass(frozen=True)
@@ -222,8 +226,8 @@ class _Running:
         changes_of_inputs = self._watch_inputs(all_inputs, batch)
         services = ServiceWatch(max(self._loaded.reach, self._reach_of_inputs))
         services.look()
-        ledger = GuardingObserver(self._recorder)
-        recorder = self._recorder
+        recorder, hints = self._recorder, batch.mpreg_hints
+        ledger = ReadingObserver(recorder, hints.may_query) if hints.only_reads else GuardingObserver(recorder)
         ledger.must_finish = services.may_have_used_driver
         error = None
         with (
@@ -236,6 +240,7 @@ class _Running:
             for position, inputs in enumerate(all_inputs):
                 iterate = self._iteration if self._loaded.has_begun else self._first_iteration
                 error = iterate(inputs, self._places.get(position))
+                ledger.end_of_call()
                 trace, optional = recorder.end()
                 is_last = error is not None or inputs is all_inputs[-1]
                 services.note(ledger, is_last=is_last)

@@ -57,7 +57,9 @@ class IterationsRecord(RunRecord):
         self.now_s = log.took_s or now_s
         self._offsets_s: dict[int, list[float]] = {}
         for row, (number, iteration) in enumerate(self.logged):
-            if iteration.batch is None:
+            if number < log.reused:
+                table.status[row] = StepStatus.REUSED
+            elif iteration.batch is None:
                 self._fill_from_notebook(row, iteration)
             else:
                 self._fill_from_batch(row, number, iteration.batch)

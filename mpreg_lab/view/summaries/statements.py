@@ -1,6 +1,7 @@
-"""The record of a `%%mpreg_parallel --graph` cell, in the form of a workflow's.
+"""The record of a cell that the notebook runs in order, in the form of a workflow's.
 
-Each statement is a step on the node `notebook`. A loop that has used nodes is a stage of its statement.
+Each statement is a step on the node `notebook`, unless a node has made its call. A loop that has used nodes, or is a
+sweep, is a stage of its statement.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ if TYPE_CHECKING:
     from .progress import ProgressLine
 
 NOTEBOOK = NodeName("notebook")
+_TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
 
 
 class Statement(NamedTuple):
@@ -37,6 +39,7 @@ class Statement(NamedTuple):
         writes: The variables that it may assign or change, except modules, functions and classes.
         is_loop: Whether it is a loop, or has one as its value.
         reads: The variables that it and its functions use.
+        changes: Those of `writes` whose objects it may change.
     """
 
     name: StepName
@@ -45,6 +48,7 @@ class Statement(NamedTuple):
     writes: tuple[str, ...]
     is_loop: bool
     reads: frozenset[str] = frozenset()
+    changes: frozenset[str] = frozenset()
 
     @property
     def code(self) -> str:
@@ -67,11 +71,28 @@ class ObservedLoop(NamedTuple):
     executions: int
 
 
+class ObservedCall(NamedTuple):
+    """A call that a node makes before its turn.
+
+    Attributes:
+        statement: The position of its statement.
+        is_whole: Whether it is all the work of that.
+        began_at: When the clock of `state` began, in seconds since 1970.
+    """
+
+    statement: int
+    code: str
+    is_whole: bool
+    state: StepState
+    began_at: float
+
+
 class ObservedRecord(LinesRecord):
     """The statements of a cell, followed by the iterations of its loops. It has no values of the user.
 
     Attributes:
         loops: The iterations of each fan-out.
+        assigned: The variables whose last writers have had their turn.
         writers: For each variable, the row of the last statement that has begun and writes it.
         batches: The step that runs the iteration in each row, unless the notebook does.
         progress: That of the loop or the `map` that the cell is running. None: there is none.
@@ -86,12 +107,14 @@ class ObservedRecord(LinesRecord):
         states: Sequence[StepState],
         loops: Sequence[ObservedLoop],
         began_at: float,
+        calls: Sequence[ObservedCall] = (),
     ) -> None:
         self._lines: dict[str, CellLine] = {each.name: each.caption for each in statements}
         super().__init__(StepTable.growing(), nodes=(NOTEBOOK,), began_at=began_at, cell=CellLines(self._lines))
         self.loops: dict[str, IterationsRecord] = {}
         self.item_results: dict[str, Cells] = {}
         self.writers: dict[str, int] = {}
+        self.assigned: set[str] = set()
         self.batches: dict[int, LoggedBatch] = {}
         self.unlisted: dict[int, Counter[StepStatus]] = {}
         self.progress: ProgressLine | None = None
@@ -103,8 +126,12 @@ class ObservedRecord(LinesRecord):
             row = self.table.append(statement.name, FunctionName(statement.code), statement.needs, ())
             self.table.set(row, state)
             for name in statement.writes:
-                if state.started_s is not None or name not in self.writers:
+                if state.started_s is not None or state.status is StepStatus.REUSED or name not in self.writers:
                     self.writers[name] = row
+        ended = [state.ended_s is not None or state.status is StepStatus.REUSED for state in states]
+        self.assigned = {name for name, row in self.writers.items() if ended[row]}
+        for call in calls:
+            self._add_call(call, statements[call.statement], states[call.statement])
         for loop in loops:
             if loop.iterations.logged:
                 self._add_loop(loop, statements[loop.statement], loop.iterations.log.began_at - began_at)
@@ -116,7 +143,8 @@ class ObservedRecord(LinesRecord):
             return self.progress.headline
         counts = self.statement_counts
         if self.status is RunStatus.RUNNING:
-            return f"{counts[StepStatus.DONE]:,} of {counted(self._statements, 'statement')} done"
+            done = counts[StepStatus.DONE] + counts[StepStatus.REUSED]
+            return f"{done:,} of {counted(self._statements, 'statement')} done"
         states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
         text = f"{counted(self._statements, 'statement')}: {states}"
         done, total = self.iterations
@@ -159,6 +187,29 @@ class ObservedRecord(LinesRecord):
             is_single = all(cells.keys() <= {"result"} for cells in rows)
             found[name] = [cells.get("result") for cells in rows] if is_single else rows
         return found
+
+    def _add_call(self, call: ObservedCall, statement: Statement, of_statement: StepState) -> None:
+        table = self.table
+        offset_s = call.began_at - (self.began_at or 0.0)
+        times = {name: getattr(call.state, name) for name in _TIMES}
+        state = replace(call.state, **{name: at_s + offset_s for name, at_s in times.items() if at_s is not None})
+        if not (state.status.succeeded or state.status is StepStatus.RUNNING):
+            return  # The notebook may yet make the call.
+        if state.node is not None and state.node not in self.nodes:
+            self.nodes = (*self.nodes, state.node)
+        if call.is_whole:
+            if of_statement.status.succeeded or not of_statement.status.ended:
+                table.set(call.statement, state)
+            return
+        name = StepName(call.code)
+        if name in self._lines:
+            name = StepName(f"{name} ({len(table)})")
+        self._lines[name] = CellLine(statement.caption.place, call.code, title=call.code)
+        row = table.append(name, FunctionName(call.code), statement.needs, ())
+        table.set(row, state)
+        needs = list(table.needs)
+        needs[call.statement] = (*needs[call.statement], row)
+        table.needs = needs
 
     def _add_loop(self, loop: ObservedLoop, statement: Statement, offset_s: float) -> None:
         table = self.table
@@ -208,7 +259,7 @@ def _copy_rows(source: StepTable, table: StepTable, first: int, offset_s: float)
 
     for name in ("status", "node", "attempts"):
         getattr(table, name)[first:] = getattr(source, name)
-    for name in ("ready_s", "sent_s", "started_s", "ended_s", "known_s"):
+    for name in _TIMES:
         getattr(table, name)[first:] = map(shifted, getattr(source, name))
     for name in ("failure", "usage", "cache", "waits_for"):
         getattr(table, name).update((first + row, value) for row, value in getattr(source, name).items())

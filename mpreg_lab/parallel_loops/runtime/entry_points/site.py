@@ -256,15 +256,21 @@ class Site:
         add = found.extend if isinstance(found, list) else found.update
         named: dict[str, Any] = {}
         with self._expression(frame, self._written.node, private | {NAMED: named}) as loop:
+            if loop.logbook.is_sweep:
+                add(loop.collected or ())
+                loop.collected = found
             for stretches in loop.stretches(source):
                 if stretches is None:
                     add(_take_values(loop, named))
+                elif loop.logbook.is_sweep:  # After a failure, it has the results of the earlier stretches.
+                    for stretch in stretches:
+                        add(comprehension(stretch))
                 elif found:
                     add(comprehension(chain.from_iterable(stretches)))
                 else:
                     found = comprehension(chain.from_iterable(stretches))
                     add = found.extend if isinstance(found, list) else found.update
-            if loop.has_used_nodes:
+            if loop.has_used_nodes or loop.logbook.is_sweep:
                 loop.logbook.add_results(found)
         return found
 
@@ -399,6 +405,7 @@ class Site:
         finally:
             if self._cell.on_loop is not None:
                 self._cell.on_loop(self._written, loop, True)
+            loop.collected = None  # The execution is in a cycle.
         now_s = runtime.monotonic()
         self._cell.flag_effects.note(self._written, loop)
         self._cell.is_explained |= nest.is_explained
@@ -412,8 +419,9 @@ class Site:
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, self._written))
             self._cell.loop_error = error
-        if loop.has_used_nodes:
+        if loop.has_used_nodes or loop.logbook.is_sweep:
             loop.logbook.close(error, loop.nodes.start_s)
+        if loop.has_used_nodes:
             assert loop.progress is not None
             self._cell.progresses[loop.progress.name] = loop.progress
             self._cell.count(loop.logbook.log)

@@ -390,6 +390,11 @@ class Prepared:
         parts = Parts(only_code).follow(self.function) if self.options.independent else self._check.parts
         return self.outer | variables_in(parts)
 
+    @property
+    def has_memoized_functions(self) -> bool:
+        """Whether the work reaches a function such as one with `lru_cache`."""
+        return bool(self._check.memoized)
+
     @cached_property
     def compares_identities(self) -> bool:
         """Whether the work can tell an item from the same object in a variable, if each is copied on its own."""

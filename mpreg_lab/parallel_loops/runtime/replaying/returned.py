@@ -136,7 +136,12 @@ class Returned:
 
 
 def iterations_of(
-    result: BatchResult, error: Exception | None, inputs: list[dict[str, Any]], prepared: Prepared
+    result: BatchResult,
+    error: Exception | None,
+    inputs: list[dict[str, Any]],
+    prepared: Prepared,
+    *,
+    needs_temporaries: bool = False,
 ) -> list[Returned]:
     """Load a batch. Return an item for each of its inputs, also for those after a failure."""
     traces: Iterable[Trace | None] = [None] * len(result.effects)
@@ -157,7 +162,7 @@ def iterations_of(
     found = [Returned(*each, unsendable=unsendable) for each in zip(traces, result.effects, strict=True)]
     found[0].batch = result
     if copies:
-        _note_copied_views(found, {id(copy): name for copy, name in copies})
+        _note_copied_views(found, {id(copy): name for copy, name in copies}, needs_temporaries=needs_temporaries)
     last = found[-1]
     last.error = error
     last.work_s = result.work_s / len(found)
@@ -171,10 +176,11 @@ def iterations_of(
     return found + [Returned(is_left_out=True) for _ in inputs[len(found) :]]
 
 
-def _note_copied_views(found: list[Returned], wholes: dict[int, str]) -> None:
+def _note_copied_views(found: list[Returned], wholes: dict[int, str], *, needs_temporaries: bool) -> None:
     """Note the copies that lines in the notebook receive. The other ones are only left in temporaries."""
+    skipped = () if needs_temporaries else (Event.OTHERS, Event.MISSING)
     for returned in found:
-        needed = [value for event, value in returned.trace or () if event not in (Event.OTHERS, Event.MISSING)]
+        needed = [value for event, value in returned.trace or () if event not in skipped]
         for copy, _ in shared_parts(needed, wholes):
             returned.viewed = wholes[id(copy)]
             return

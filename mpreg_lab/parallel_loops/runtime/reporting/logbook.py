@@ -44,6 +44,7 @@ class Logbook:
 
     Attributes:
         is_detailed: Whether the next stretch in the notebook should have entries.
+        is_sweep: Whether it should have them however brief its iterations are, because its cell shows a table of them.
         has_tasks: Whether the items are the tasks of a call of scikit-learn.
         has_cached_requests: Whether an iteration from the cache has asked a service when it ran.
     """
@@ -58,6 +59,7 @@ class Logbook:
         self._began_s = runtime.monotonic()
         self._outcomes: Outcomes | None = None
         self.is_detailed = True
+        self.is_sweep = False
         self.has_tasks = False
         self.has_cached_requests = False
         self._next_to_send = 0
@@ -127,7 +129,8 @@ class Logbook:
         self.add_time_here(count * self._inner, wall_s, processor_s)
         if not self.is_detailed:
             self._outcomes = None  # It has missed iterations.
-        self.is_detailed = wall_s >= count * _BRIEFEST_S and len(log.iterations) < MOST_ENTRIES and self._inner == 1
+        is_worth_it = self.is_sweep or wall_s >= count * _BRIEFEST_S
+        self.is_detailed = is_worth_it and len(log.iterations) < MOST_ENTRIES and self._inner == 1
 
     def add_time_here(self, count: int, wall_s: float, processor_s: float) -> None:
         """Note the time of iterations that have run as plain Python."""
@@ -160,10 +163,22 @@ class Logbook:
                 entry.results = cells_of("result", values[0] if len(values) == 1 else values)
         log.done += 1
 
-    def add_results(self, found: object) -> None:
-        """Take the results from the value of a comprehension. Those of its stretches were not seen before."""
+    def continue_after(self, count: int, earlier: LoopLog) -> None:
+        """Take the first iterations from the log of a failed execution."""
         log = self.log
-        if isinstance(found, list | dict) and len(found) == log.done and log.iterations:
+        log.done = log.reused = self._next_to_send = count
+        for number, each in earlier.iterations.items():
+            if number < count:
+                log.iterations[number] = LoggedIteration(each.variables, results=each.results)
+
+    def add_results(self, found: object, *, is_beginning: bool = False) -> None:
+        """Take the results from the value of a comprehension. Those of its stretches were not seen before.
+
+        Args:
+            is_beginning: Whether it is known to have one result for each of the first iterations.
+        """
+        log = self.log
+        if isinstance(found, list | dict) and (is_beginning or len(found) == log.done) and log.iterations:
             values = found.values() if isinstance(found, dict) else found
             for number, value in enumerate(islice(values, max(log.iterations) + 1)):
                 if number in log.iterations:
@@ -221,7 +236,7 @@ class Logbook:
         self.log.iterations.setdefault(self.log.done, LoggedIteration(self._cells(variables), batch))
 
     def close(self, error: BaseException | None, start_s: float) -> None:
-        """Note the end of a loop that has used nodes."""
+        """Note the end of a loop that has used nodes, or is a sweep."""
         from mpreg_lab.engine.output import failure
 
         notices = as_notices(NoticeKind.CODE, (remarks.doubts or [])[self._earlier_doubts :])

@@ -1,0 +1,128 @@
+"""Chooses the path of a workflow cell: the notebook runs it in order, or all its lines are steps.
+
+the cell                                                              its path
+needs what only steps have, such as an option, the cache or a store   steps
+runs on the user's own cluster, or has --always                       steps, or in order if that would not do
+any other                                                             in order
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+import os
+from inspect import iscoroutinefunction
+
+from mpreg_lab import terminal
+from mpreg_lab.cells.reading.scopes import assigned_names, root_of
+from mpreg_lab.cells.workflows.notation import BUILT_INTO_NODES
+from mpreg_lab.cells.workflows.rewriting import Written, call_place, statements_of
+from mpreg_lab.cells.workflows.syntax import Source
+from mpreg_lab.cluster.local import AUTOMATIC, LocalCluster
+from mpreg_lab.errors import NotationError
+from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, members
+from mpreg_lab.notebook.in_order.cell_text import CellText, read_text
+from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
+from mpreg_lab.workflow.steps.attributes import look_up
+
+from .divided_cell import DividedCell, read_or_divide
+from .reading import ReadCell, WorkflowCell, read_quietly
+
+
+def choose_path(cell: WorkflowCell) -> CellText | ReadCell | DividedCell | None:
+    """Return the text of a cell that runs in order, or else its translation. None: that has no statements."""
+    if _has_flag_for_steps(cell):
+        return read_or_divide(cell)
+    cluster = cell.options.running_cluster()
+    is_chosen = bool(cell.options.cluster or settings.current.cluster)
+    is_automatic = not is_chosen and (
+        cluster is None or (isinstance(cluster, LocalCluster) and cluster.name == AUTOMATIC)
+    )
+    has_processes = is_automatic or (isinstance(cluster, LocalCluster) and not has_only_threads(cluster))
+    if not has_processes or _keeps_steps(cluster) or _has_line_for_steps(cell, cluster):
+        return read_or_divide(cell)
+    try:
+        if is_automatic and not cell.options.always:
+            return read_text(cell.shell, cell.text)
+        read = read_quietly(cell)
+        if read is None or not (why := _why_in_order(read)):
+            return read
+        if not cell.options.notebook.silent:
+            terminal.say(f"{why}, so the notebook runs the cell in order, and nodes work ahead")
+        return read_text(cell.shell, cell.text)
+    except SyntaxError:  # The translation names the line, and knows the mistakes that one makes with options.
+        return read_or_divide(cell)
+
+
+def _has_flag_for_steps(cell: WorkflowCell) -> bool:
+    options = cell.options
+    if cell.continues is not None or "get_ipython" not in cell.variables:
+        return True
+    has_flag = options.threads or options.detach or options.cache or options.is_dry or not options.assign
+    return has_flag or settings.current.retries > 0
+
+
+def _keeps_steps(cluster: AnyCluster | None) -> bool:
+    """Whether the cluster caches or saves its steps, or ties functions to its nodes."""
+    if cluster is None:
+        return bool(os.environ.get("MPREG_STORE"))
+    return client_of(cluster).caches or cluster.runs.stored is not None or bool(cluster.submitter.placements.places)
+
+
+def _has_line_for_steps(cell: WorkflowCell, cluster: AnyCluster | None) -> bool:
+    """Whether a line has options, or makes a call that only a step can make."""
+    try:
+        written = statements_of(Source(cell.text, cell.variables), cell.variables)
+    except SyntaxError:  # IPython accepts more, such as `len?`.
+        return False
+    except (NotationError, RecursionError, MemoryError):
+        return True
+    if any(each.options or each.inner_options or each.after for each in written):
+        return True
+    coroutines = {each.node.name for each in written if isinstance(each.node, ast.AsyncFunctionDef)}
+    called = [ast.unparse(call.func) for each in written if isinstance(call := _call_of(each), ast.Call)]
+    if any(name in coroutines or iscoroutinefunction(look_up(name, cell.variables)) for name in called):
+        return True
+    assigned = {name for each in written for name in assigned_names(each.node) if not isinstance(each.node, ast.Assign)}
+    missing = {name for name in _called_names(written) if not _is_defined(name.partition(".")[0], cell, assigned)}
+    return bool(missing) and not missing.isdisjoint(_functions_of(cluster))
+
+
+def _call_of(written: Written) -> ast.expr | None:
+    return getattr(*call_place(written.node)) if isinstance(written.node, ast.Assign | ast.Expr) else None
+
+
+def _called_names(written: list[Written]) -> set[str]:
+    calls = [node for each in written for node in ast.walk(each.node) if isinstance(node, ast.Call)]
+    return {ast.unparse(call.func) for call in calls if isinstance(root_of(call.func), ast.Name)}
+
+
+def _is_defined(name: str, cell: WorkflowCell, assigned: set[str]) -> bool:
+    return name in cell.variables or name in assigned or hasattr(builtins, name)
+
+
+def _functions_of(cluster: AnyCluster | None) -> set[str]:
+    offered = () if cluster is None else (info.name for member in members(cluster) for info in member.functions)
+    return {*BUILT_INTO_NODES, *offered}
+
+
+def _why_in_order(read: ReadCell) -> str:
+    """Return why the steps of a cell would not do. Empty: they would."""
+    flow = read.flow
+    if flow is not None and flow.rules.here:
+        return flow.rules.reason
+    uses = read.draft.translation()[1].outcome.uses
+    serial = [use for use in uses.statements if use.is_serial and use.line not in read.splitter.lines_with_stages]
+    if not (lines := {use.line for use in serial if not use.is_brief}):
+        return ""
+    from mpreg_lab.notebook.parallel.dry_run import loops_in, would_be_parallel  # Most cells have no such loop.
+
+    variables = read.cell.variables
+    text = read_text(read.cell.shell, read.cell.text)
+    for position, node in enumerate(text.nodes):
+        if node.lineno in lines and AccessReader(variables, variables, [node]).cost_of(node) is Cost.HEAVY:
+            loops = loops_in([node])
+            if any(would_be_parallel(text.nodes[:position], loop, text.file, variables) for loop in loops):
+                return f"the loop in line {node.lineno} would be one step"
+    return ""
