@@ -38,7 +38,6 @@ NOT_BLOCKING: dict[type, set[str]] = {
     DaskCluster: {"function", "per_node", "view", "options", "submit", "map", "shutdown", "open_run", "has_run"},
     Client: {"on", "view", "options", "submit", "map", "shutdown", "open_run", "has_run"},
     Run: {
-        "apply",
         "cancel",
         "finish",
         "lose",
