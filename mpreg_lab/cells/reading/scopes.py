@@ -1,4 +1,8 @@
-"""Which variables a piece of code reads and assigns, by Python's rules of scope."""
+"""Which variables a piece of code reads and assigns, by Python's rules of scope.
+
+`symtable` reads only text. With `ast.unparse`, it slows the translation of a long cell by a quarter. It also refuses an
+inner function that has `nonlocal`, and in Python 3.11 it takes the variables of a function named `top` for global.
+"""
 
 from __future__ import annotations
 
@@ -14,6 +18,8 @@ from .trees import Comprehension
 IN_QUERY = re.compile(r"(?<![\w.])@([^\W\d]\w*)")
 """A variable in a query of pandas."""
 Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+Capture = ast.ExceptHandler | ast.MatchAs | ast.MatchStar | ast.MatchMapping
+"""These assign a variable without an `ast.Name`: `except OSError as e`, `case [a, *b]`, `case {**c}`."""
 
 
 def root_of(function: ast.expr) -> ast.expr:
@@ -53,6 +59,11 @@ def names_in(node: ast.AST) -> set[str]:
     return {name.id for name in free_names(node)} | set(assigned_names(node))
 
 
+def captured_name(node: Capture) -> str | None:
+    """Return the variable that a handler or pattern assigns itself, without those of its parts."""
+    return node.rest if isinstance(node, ast.MatchMapping) else node.name
+
+
 def assigned_names(node: ast.AST) -> Iterator[str]:
     """Yield the variables that a statement assigns or deletes."""
     match node:
@@ -63,12 +74,18 @@ def assigned_names(node: ast.AST) -> Iterator[str]:
         case ast.alias():
             yield node.asname or node.name.partition(".")[0]
         case _ if not isinstance(node, ast.comprehension):
+            if isinstance(node, Capture) and (name := captured_name(node)):
+                yield name
             for child in ast.iter_child_nodes(node):
                 yield from assigned_names(child)
 
 
 def outer_names(node: ast.AST) -> frozenset[str]:
-    """Return the variables that a function or comprehension takes from outside, also in queries."""
+    """Return the variables that a function or comprehension takes from outside, also in queries.
+
+    A name that it captures or imports itself counts too. These names select the variables in the cache key of a loop,
+    so without them, stored iterations would run again.
+    """
     used, own, shared = set[str](), set[str](), set[str]()
     todo = list(ast.iter_child_nodes(node))
     for each in todo:

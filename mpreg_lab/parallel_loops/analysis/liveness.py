@@ -6,11 +6,10 @@ import ast
 from collections.abc import Callable, Iterator, Sequence
 from typing import NamedTuple
 
-from mpreg_lab.cells.reading.scopes import assigned_names, free_names
+from mpreg_lab.cells.reading.scopes import Capture, assigned_names, captured_name, free_names
 from mpreg_lab.cells.reading.trees import evaluated_parts
 
 Compound = ast.If | ast.For | ast.While | ast.With | ast.Try
-_NAMING = (ast.ExceptHandler, ast.MatchAs, ast.MatchStar, ast.MatchMapping)
 ReadsOf = Callable[[ast.AST], set[str]]
 
 
@@ -73,7 +72,7 @@ def bound_by(node: ast.AST) -> set[str]:
         elif type(part) is ast.comprehension:  # Its target is its own.
             todo += (part.iter, *part.ifs)
         elif type(part) is not ast.Lambda:
-            if isinstance(part, _NAMING) and (name := getattr(part, "name", None) or getattr(part, "rest", None)):
+            if isinstance(part, Capture) and (name := captured_name(part)):
                 names.add(name)
             todo += ast.iter_child_nodes(part)
     return names
