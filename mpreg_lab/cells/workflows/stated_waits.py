@@ -82,6 +82,7 @@ def _names(source: Source, call: ast.Call, assigned: Mapping[str, None]) -> list
 
 def refuse_circles(source: Source, statements: Sequence[ast.stmt], stated: Sequence[Stated]) -> None:
     """Refuse a name in `after` whose line needs the waiting one. Call it for statements that cannot be sorted."""
+    # `graphlib` reports only one cycle, which need not pass an `after`. Others can be valid: `a = f(b); b = g(a)`.
     makers = {name: statement for statement in statements for name in assigned_names(statement)}
     awaited = {node: [name for each in stated if each.covers(node) for name in each.names] for node in statements}
     for statement in statements:
