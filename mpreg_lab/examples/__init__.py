@@ -46,7 +46,7 @@ EXAMPLES: dict[str, Example] = {
     "data-pipeline": Example("turn a messy CSV file into a report, on three nodes"),
     "ml-inference": Example("three models on three nodes, combined and explained", tells=True, needs=("sklearn",)),
     "order-processing": Example("orders in SQLite databases, processed while nodes are killed", tells=True),
-    "monitoring": Example("detect a memory leak, and slow, hanging and dead nodes", tells=True, needs=("psutil",)),
+    "monitoring": Example("detect a memory leak, and slow, hanging and dead nodes", tells=True),
 }
 """The examples by name, the simplest ones first."""
 

@@ -4,8 +4,6 @@ Each node reports the state of its process and its machine with psutil. `survey`
 the replies. A node that replies but uses more memory than before, or replies late, is degraded. A node that does not
 reply but whose process exists is hanging. A node without a process is dead. `main` runs a first survey, causes real
 problems on four of five nodes (a memory leak, slow links, SIGSTOP, SIGKILL), and runs a second survey.
-
-It needs psutil: `pip install ".[examples]"` in a clone of the repository.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""What the system says about the processors and the memory of this machine, container and process."""
+"""What the system says about the processors and the memory of this machine, container and process.
+
+The functions import psutil themselves, because a browser tab lacks it and a node on Linux starts faster without it.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from functools import cache
 from itertools import pairwise
 from pathlib import Path, PurePosixPath
 
-from .library import psutil
+from . import IN_BROWSER
 from .mappings import c_library
 
 if sys.platform != "win32" and sys.platform != "emscripten":
@@ -64,13 +67,14 @@ def has_gil() -> bool:
 
 
 @cache
-def physical_cores(root: Path = Path("/")) -> int | None:
+def physical_cores() -> int | None:
     """Return the number of the machine's cores without their hyper-threads. None: it is not known."""
-    if sys.platform != "linux":
-        cores: int | None = None if psutil() is None else psutil().cpu_count(logical=False)
-        return cores
-    siblings = (root / "sys/devices/system/cpu").glob("cpu[0-9]*/topology/thread_siblings_list")
-    return len({_read_text(file) for file in siblings} - {""}) or None
+    if IN_BROWSER:
+        return None
+    import psutil
+
+    cores: int | None = psutil.cpu_count(logical=False)
+    return cores
 
 
 def _quota(group: Path) -> float:
@@ -107,10 +111,12 @@ def usable_memory_bytes(root: Path = Path("/")) -> int | None:
     """
     limits = [limit for group in _control_groups(root, "memory") for limit in _memory_limits(group)]
     limits += _announced_memory_bytes()
-    with suppress(AttributeError, ValueError, OSError):
-        if sys.platform == "win32":
-            limits.append(psutil().virtual_memory().total)
-        else:
+    if sys.platform == "win32":
+        import psutil
+
+        limits.append(psutil.virtual_memory().total)
+    else:
+        with suppress(AttributeError, ValueError, OSError):  # Unlike psutil, this is also for a browser tab.
             limits.append(os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE"))
     return min((limit for limit in limits if limit > 0), default=None)
 
@@ -119,10 +125,10 @@ def free_memory_bytes(root: Path = Path("/")) -> int | None:
     """Return how much more memory the machine, the container and a hub allow. None if that is unknown."""
     # Without a control group, it is unknown which other processes count for the limit of a hub.
     found = [limit - (private_bytes() or 0) for limit in _announced_memory_bytes()]
-    if (available_kb := _number_after("MemAvailable:", root / "proc/meminfo")) is not None:
-        found.append(1024 * available_kb)
-    elif (library := psutil()) is not None:
-        found.append(library.virtual_memory().available)
+    if not IN_BROWSER:
+        import psutil
+
+        found.append(psutil.virtual_memory().available)
     for group in _control_groups(root, "memory"):
         limits = _memory_limits(group)
         # The total of a group includes cached files, which the system gives up when it must.
@@ -133,12 +139,9 @@ def free_memory_bytes(root: Path = Path("/")) -> int | None:
 
 
 def _number_after(word: str, path: Path) -> int | None:
-    return _number_in(_read_text(path), word)
-
-
-def _number_in(text: str, word: str) -> int | None:
-    """Return the number that follows a word. None: there is no such number."""
-    return next((int(then) for each, then in pairwise(text.split()) if each == word and then.isdecimal()), None)
+    """Return the number that follows a word in a file. None: there is no such number."""
+    pairs = pairwise(_read_text(path).split())
+    return next((int(then) for each, then in pairs if each == word and then.isdecimal()), None)
 
 
 def _memory_limits(group: Path) -> list[int]:
@@ -153,13 +156,15 @@ def private_bytes() -> int | None:
 
     Windows and macOS do not tell these apart quickly, so the result can include some of them.
     """
-    if sys.platform == "linux":
+    if sys.platform == "linux":  # Importing psutil takes 10 ms, half as long as the start of a forked node.
         with suppress(IndexError, ValueError):
             fields = _read_text(Path("/proc/self/statm")).split()
             return (int(fields[1]) - int(fields[2])) * mmap.PAGESIZE
-    if (library := psutil()) is not None:
-        with suppress(library.Error, OSError):
-            found = library.Process().memory_info()
+    elif not IN_BROWSER:
+        import psutil
+
+        with suppress(psutil.Error, OSError):
+            found = psutil.Process().memory_info()
             # On Windows, `private` includes memory that is reserved but was never used.
             return int(min(found.rss, getattr(found, "private", 0) or found.rss))
     return None

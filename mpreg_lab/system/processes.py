@@ -1,9 +1,11 @@
-"""Observe and control processes by their ids, and list the sockets of this one."""
+"""Observe and control processes by their ids, and list the sockets of this one.
+
+The functions import psutil themselves, because a browser tab lacks it and a node on Linux starts faster without it.
+"""
 
 from __future__ import annotations
 
 import faulthandler
-import functools
 import os
 import platform
 import signal
@@ -14,8 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Literal, NamedTuple
 
-from . import clock
-from .library import psutil
+from . import IN_BROWSER, clock
 
 State = Literal["working", "idle", "paused", "unknown"]
 """A process is working if it uses a processor, or waits for one or for a disk. "unknown": it is working or idle."""
@@ -44,21 +45,19 @@ class Activity(NamedTuple):
 
 def activity(pid: int) -> Activity | None:
     """Return what a process does. None if it has ended, or the system does not say."""
-    return _from_proc(pid) if _has_proc() else _from_psutil(pid)
+    if IN_BROWSER:
+        return None
+    # On Linux, the start time of psutil moves when the clock is set, so it would not identify a process.
+    return _from_proc(pid) if sys.platform == "linux" else _from_psutil(pid)
 
 
 def start_time_s() -> float | None:
     """Return when this process began, as `time.time` would have said. None if the system does not say."""
     if (found := activity(os.getpid())) is None:
         return None
-    if sys.platform == "linux" and _has_proc():
+    if sys.platform == "linux":
         return clock.boot_time_s() + found.started / os.sysconf("SC_CLK_TCK")
     return found.started / 1000
-
-
-@functools.cache
-def _has_proc() -> bool:
-    return sys.platform == "linux" and _from_proc(os.getpid()) is not None
 
 
 def _from_proc(pid: int) -> Activity | None:
@@ -74,18 +73,18 @@ def _from_proc(pid: int) -> Activity | None:
 
 
 def _from_psutil(pid: int) -> Activity | None:
-    if (library := psutil()) is None:
-        return None
+    import psutil
+
     try:
-        process = library.Process(pid)
+        process = psutil.Process(pid)
         with process.oneshot():
             status, started_s, used = process.status(), process.create_time(), process.cpu_times()
-    except (library.Error, OSError):
+    except (psutil.Error, OSError):
         return None
-    if status in (library.STATUS_ZOMBIE, library.STATUS_DEAD):
+    if status in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
         return None
     # Windows and macOS also call a process "running" if all of its threads sleep.
-    state: State = "paused" if status == library.STATUS_STOPPED or (pid, started_s) in _suspended else "unknown"
+    state: State = "paused" if status == psutil.STATUS_STOPPED or (pid, started_s) in _suspended else "unknown"
     return Activity(state, round(started_s * 1000), round((used.user + used.system) * 1000))
 
 
@@ -103,60 +102,49 @@ def id_space() -> str:
 
 def may_exist(pid: int) -> bool:
     """Return False if there is certainly no process with this id in the `id_space` of this one."""
-    if sys.platform == "win32":  # `os.kill(pid, 0)` would send Ctrl-C.
-        return (library := psutil()) is None or bool(library.pid_exists(pid))
-    try:
-        os.kill(pid, 0)
-    except OSError as exc:
-        return not isinstance(exc, ProcessLookupError)
-    return True
+    if IN_BROWSER:
+        return True
+    import psutil
+
+    return bool(psutil.pid_exists(pid))
 
 
 def descendants(pid: int) -> list[int]:
-    """Return the subprocesses of a process, and theirs. Empty without psutil."""
-    if (library := psutil()) is not None:
-        with suppress(library.Error):
-            return [child.pid for child in library.Process(pid).children(recursive=True)]
+    """Return the subprocesses of a process, and theirs."""
+    import psutil
+
+    with suppress(psutil.Error):
+        return [child.pid for child in psutil.Process(pid).children(recursive=True)]
     return []
 
 
 def kill(pid: int) -> None:
     """End a process at once, unless it has ended."""
-    if sys.platform == "win32":
-        with suppress(OSError):
-            os.kill(pid, signal.SIGTERM)  # This calls TerminateProcess.
-    else:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGKILL)
+    import psutil
+
+    with suppress(psutil.NoSuchProcess, psutil.AccessDenied):  # Windows denies access to a process that is ending.
+        psutil.Process(pid).kill()
 
 
 def pause(pid: int) -> None:
     """Suspend a process, unless it has ended."""
-    if sys.platform == "win32":
-        _suspend(pid, wanted=True)
-    else:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGSTOP)
+    import psutil
+
+    with suppress(psutil.NoSuchProcess, psutil.AccessDenied):
+        process = psutil.Process(pid)
+        if (key := (pid, process.create_time())) not in _suspended:
+            process.suspend()
+            if sys.platform == "win32":
+                _suspended.add(key)
 
 
 def resume(pid: int) -> None:
     """Let a process continue, unless it has ended."""
-    if sys.platform == "win32":
-        _suspend(pid, wanted=False)
-    else:
-        with suppress(ProcessLookupError):
-            os.kill(pid, signal.SIGCONT)
+    import psutil
 
-
-def _suspend(pid: int, *, wanted: bool) -> None:
-    library = psutil(needed_for="pause()")
-    with suppress(library.NoSuchProcess, library.AccessDenied):  # Access to a process that is ending is denied.
-        process = library.Process(pid)
-        key = pid, process.create_time()
-        if wanted and key not in _suspended:
-            process.suspend()
-            _suspended.add(key)
-        elif not wanted and key in _suspended:
+    with suppress(psutil.NoSuchProcess, psutil.AccessDenied):
+        process = psutil.Process(pid)
+        if (key := (pid, process.create_time())) in _suspended or sys.platform != "win32":
             process.resume()
             _suspended.discard(key)
 
@@ -195,7 +183,10 @@ def request_dump(pid: int) -> None:
 
 
 def open_sockets() -> dict[str, str]:
-    """Return descriptions of the network sockets of this process by their identity. Empty except on Linux."""
+    """Return descriptions of the network sockets of this process by their identity. Empty except on Linux.
+
+    `net_connections` of psutil omits a TCP socket that neither listens nor is connected, although it can be a leak.
+    """
     found = {}
     entries: list[Path] = []
     with suppress(OSError):

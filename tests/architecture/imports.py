@@ -126,7 +126,7 @@ LIBRARIES = {
     "pyodide": ("browser",),
     "pyodide_js": ("browser",),
     "tblib": ("cluster.dask_pool.agent.host",),
-    "psutil": ("cluster.dask_pool.agent.host", "examples.monitoring", "system.library"),
+    "psutil": ("cluster.dask_pool.agent.host", "examples.monitoring", "system.machine", "system.processes"),
     "pytest": ("testing",),
     "pytest_asyncio": ("testing",),
     "shelve": (),

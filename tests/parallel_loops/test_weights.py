@@ -2,6 +2,7 @@
 
 import numpy as np
 import polars as pl
+import psutil
 import pytest
 
 from mpreg_lab.parallel_loops.runtime.planning.weights import Weight
@@ -53,8 +54,10 @@ def test_a_mapped_file_weighs_nothing(tmp_path):
         ({"memory/memory.limit_in_bytes": "5000", "memory/memory.stat": "total_cache 3000\ntotal_rss 1000"}, 4000),
     ],
 )
-def test_the_free_memory_is_that_of_the_machine_or_of_the_container(tmp_path, files, free_bytes):
-    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()} | {"proc/meminfo": "MemAvailable: 10 kB"}
+def test_the_free_memory_is_that_of_the_machine_or_of_the_container(tmp_path, monkeypatch, files, free_bytes):
+    files = {f"sys/fs/cgroup/{name}": text for name, text in files.items()}
+    memory = psutil.virtual_memory()._replace(available=10_240)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
     for name, text in files.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)

@@ -96,8 +96,8 @@ def test_a_child_that_holds_the_gil_and_its_subprocess_end_with_a_killed_parent(
         until(lambda: processes.activity(child) is None and processes.activity(helper) is None)
 
 
-async def test_without_proc_a_silent_process_is_busy_for_a_while_unless_it_has_ended(monkeypatch):
-    monkeypatch.setattr(processes, "_has_proc", lambda: False)
+async def test_with_psutil_a_silent_process_is_busy_for_a_while_unless_it_has_ended(monkeypatch):
+    monkeypatch.setattr(processes, "activity", processes._from_psutil)
     async with started("print(flush=True); input()") as (child, output):
         await output.readline()
         node = Member(NodeName("b"), process=ProcessId(child.pid, processes.activity(child.pid).started))

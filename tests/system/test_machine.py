@@ -3,6 +3,7 @@
 import os
 import sys
 
+import psutil
 import pytest
 
 from mpreg_lab.system import machine, processes
@@ -69,8 +70,9 @@ def test_the_limit_of_a_hidden_parent_counts_in_version_1(tmp_path, own, of_pare
 
 
 @pytest.mark.parametrize("stat", [f"hierarchical_memory_limit {UNLIMITED}", "hierarchical_memory_limit", "anon ?"])
-def test_statistics_without_a_limit_or_a_number_change_nothing(tmp_path, stat):
-    write(tmp_path, {"proc/meminfo": "MemAvailable: 1000 kB"})
+def test_statistics_without_a_limit_or_a_number_change_nothing(tmp_path, monkeypatch, stat):
+    memory = psutil.virtual_memory()._replace(available=1_024_000)
+    monkeypatch.setattr(psutil, "virtual_memory", lambda: memory)
     expected = usable_memory_bytes(tmp_path), 1_024_000
 
     write(tmp_path / "sys/fs/cgroup", {"memory.max": "max\n", "memory.stat": stat})
@@ -81,5 +83,5 @@ def test_statistics_without_a_limit_or_a_number_change_nothing(tmp_path, stat):
 def test_empty_files_of_a_process_are_no_error(monkeypatch):
     monkeypatch.setattr("pathlib.Path.read_bytes", lambda _: b"")
 
-    assert processes._from_proc(os.getpid()) is None
-    assert machine.private_bytes() > 0
+    assert processes.activity(os.getpid()) is None
+    assert machine.private_bytes() is None

@@ -771,10 +771,11 @@ def test_an_interrupt_ends_the_process_of_an_example(monkeypatch: pytest.MonkeyP
 def test_an_example_with_a_missing_library_is_an_error_that_says_how_to_install_it(
     shell: InteractiveShell, monkeypatch: pytest.MonkeyPatch
 ):
-    monkeypatch.setitem(sys.modules, "psutil", None)
+    monkeypatch.setitem(sys.modules, "sklearn", None)
 
-    assert "monitoring needs psutil, which is not installed. Install it: pip install 'mpreg-lab[examples]'" in failed(
-        shell, "%mpreg demo monitoring"
+    assert (
+        "ml-inference needs sklearn, which is not installed. Install it: pip install 'mpreg-lab[examples]'"
+        in failed(shell, "%mpreg demo ml-inference")
     )
 
 
