@@ -81,7 +81,11 @@ def assigned_names(node: ast.AST) -> Iterator[str]:
 
 
 def outer_names(node: ast.AST) -> frozenset[str]:
-    """Return the variables that a function or comprehension takes from outside, also in queries."""
+    """Return the variables that a function or comprehension takes from outside, also in queries.
+
+    A name that it captures or imports itself counts too. These names select the variables in the cache key of a loop,
+    so without them, stored iterations would run again.
+    """
     used, own, shared = set[str](), set[str](), set[str]()
     todo = list(ast.iter_child_nodes(node))
     for each in todo:
@@ -99,8 +103,6 @@ def outer_names(node: ast.AST) -> frozenset[str]:
                 shared.update(each.names)
             case ast.Constant(value=str(text)):
                 used.update(IN_QUERY.findall(text))
-            case _ if isinstance(each, Capture) and (captured := captured_name(each)):
-                own.add(captured)
     for loop in getattr(node, "generators", ())[:1]:
         shared |= outer_names(ast.Expr(loop.iter))
     return frozenset(used - own | shared)
