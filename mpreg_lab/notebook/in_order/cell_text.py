@@ -42,7 +42,8 @@ class CellText(NamedTuple):
 
     def variables_of(self, position: int) -> list[str]:
         """Return those of one statement, with its imports and definitions."""
-        return [*filter(str.isidentifier, assigned_names(self.nodes[position])), *self.statements[position].writes]
+        names = [*assigned_names(self.nodes[position]), *self.statements[position].writes]
+        return list(filter(str.isidentifier, names))
 
     def execute(self, shell: InteractiveShell, code: Sequence[ast.stmt], position: int) -> Any:
         """Run the code for the statement at a position. Return the value of the cell if it is the last."""

@@ -15,6 +15,7 @@ the notebook can always repeat it, unless native code has reached something unse
 from __future__ import annotations
 
 import ast
+import builtins
 import os
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
@@ -87,6 +88,7 @@ class Offer:
         self._conflicts = Conflicts(prepared)
         self._context, self._settings = self._read_settings(prepared.library_settings)
         self._environment = dict(os.environ)
+        self._shadowed = variables.keys() & vars(builtins).keys()
         self._began_ns = runtime.time_ns()
         self._check_of_inputs = ChangeCheck({}, process=False)
         self._given: dict[str, Any] = {}
@@ -175,6 +177,8 @@ class Offer:
         for name, value in self._prepared.outer.items():
             if self._variables.get(name, _ABSENT) is not value:
                 return repr(name)
+        if shadowed := (self._variables.keys() & vars(builtins).keys()) - self._shadowed:
+            return repr(min(shadowed))
         if os.environ != self._environment:
             return "os.environ"
         reason = self._prepared.changed_here(has_run_work=False)

@@ -195,6 +195,8 @@ class ObservedRecord(LinesRecord):
         state = replace(call.state, **{name: at_s + offset_s for name, at_s in times.items() if at_s is not None})
         if not (state.status.succeeded or state.status is StepStatus.RUNNING):
             return  # The notebook may yet make the call.
+        if offset_s < 0:  # A node has made it for the execution that this one continues.
+            state = StepState(status=StepStatus.REUSED)
         if state.node is not None and state.node not in self.nodes:
             self.nodes = (*self.nodes, state.node)
         if call.is_whole:
