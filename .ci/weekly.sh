@@ -7,6 +7,7 @@ newest_python=3.15
 part_crossings() {
   make install
   .venv/bin/python -m tests.gate check --weekly
+  .venv/bin/python -m tests.gate check --weekly --eager
 }
 
 # The tests with the mark "weekly", and more random inputs for hypothesis. With PyTorch, the oracle also draws tensors.

@@ -63,8 +63,8 @@ _PASSING = re.compile(
 )
 _LOAD_TEST = re.compile(r"Load test(?: of .*)?: (?:[\d,]+ requests? in |nothing was measured)|Load tests compared: ")
 _PARALLEL = re.compile(r"^\s*%%mpreg_parallel\b", re.MULTILINE)
-_ON_NOTEBOOK = '<span class="mpreg-timing">notebook</span>'
-"""The node of the lines in the graph of a parallel cell."""
+_IN_ORDER = re.compile(r"\d statements?: ")
+"""In the headline of a cell that the notebook has run in order."""
 _IN_PROGRESS = re.compile(r"\d of [\d,]+ done")
 
 
@@ -141,13 +141,13 @@ class CellComparison:
             return True
         if html.startswith('<div class="mpreg-cluster-static">'):  # Later cells update it.
             return not self._compares_steps
+        if view is not None and _IN_ORDER.search(view.headline):  # Timing decides where its lines and items ran.
+            return True
         if output["output_type"] != "display_data":
             return False
-        if _PARALLEL.search(self.source):
-            if view is None:  # The view of a loop has iterations in place of steps.
-                return html.startswith('<div class="mpreg-run-static">')
-            if not html or _ON_NOTEBOOK in html:
-                return True
+        if _PARALLEL.search(self.source) and (view is None or not html):
+            # The view of a loop has iterations in place of steps.
+            return view is not None or html.startswith('<div class="mpreg-run-static">')
         return view is not None and view.headline.startswith("joblib, ")
 
     def _reduce(

@@ -50,6 +50,8 @@ def main() -> int:
         programs = [program for program in programs if not program.is_weekly]
     if options.parallel:
         programs = [program for program in programs if "%%mpreg_parallel" in program.text]
+    if options.eager:
+        programs = [program for program in programs if "%%mpreg_workflow" in program.text]
     if not programs:
         sys.exit(f"No program has {' or '.join(options.names)} in its name.")
     return {"check": check, "record": record, "show": show}[options.command](programs, options)
@@ -70,7 +72,10 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
 
     def check_one(checker: Checker, program: Program) -> None:
         started_s = time.monotonic()
-        verdict = checker.check(program, released, reasons, failing=failing, draws_all=options.weekly)
+        if options.eager:
+            verdict = checker.check_eagerly(program, released, reasons)
+        else:
+            verdict = checker.check(program, released, reasons, failing=failing, draws_all=options.weekly)
         verdicts[program.name] = verdict
         if options.verbose:
             _say(f"{time.monotonic() - started_s:5.1f} s  {program.name}")
@@ -93,7 +98,7 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
         if 0 < len(failed) <= _MOST_REPEATS < len(programs):
             _say("Running the programs above again, each in new kernels.")
             _for_each([[program] for program in failed], check_alone, package, options.jobs)
-    if options.weekly and not (options.names or options.parallel or options.batch):
+    if options.weekly and not (options.names or options.parallel or options.eager or options.batch):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
             _say(f"No program needs this reason: {reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
@@ -194,6 +199,7 @@ def _parse_arguments() -> argparse.Namespace:
     parser.add_argument("names", nargs="*", metavar="NAME")
     parser.add_argument("--weekly", action="store_true", help="also check the weekly programs and crossings")
     parser.add_argument("--parallel", action="store_true", help="only the programs with a parallel cell")
+    parser.add_argument("--eager", action="store_true", help="let cells in order use nodes however brief they are")
     parser.add_argument("--batch", type=int, help="check only this batch of the programs that share kernels")
     parser.add_argument("--commit", help="check the package of this commit")
     parser.add_argument("--again", action="store_true", help="also record the programs that the record has")

@@ -8,7 +8,17 @@ from collections.abc import Container
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from tests.gate.comparison import PYTHON, WHOLE, Finding, Outcome, differences_in, faults_in, findings_in, outcomes_of
+from tests.gate.comparison import (
+    PYTHON,
+    WHOLE,
+    Finding,
+    Outcome,
+    differences_in,
+    faults_in,
+    findings_in,
+    lost_overlaps,
+    outcomes_of,
+)
 from tests.gate.crossings import crossings
 from tests.gate.kernels import Kernel, Way
 from tests.gate.loop_crossings import loop_crossings
@@ -39,6 +49,16 @@ class Verdict:
         """Whether a cell has a worse result. Cells do not count once a kernel has failed, as on a busy machine."""
         end = min((finding.cell for finding in self.findings if finding.aspect == "run"), default=math.inf)
         return any(finding.aspect == "result" and finding.cell < end for finding in self.findings)
+
+
+def _verdict_on(findings: list[Finding], reasons: list[Reason]) -> Verdict:
+    verdict = Verdict()
+    for finding in findings:
+        excuses = [reason for reason in reasons if reason.excuses(finding)]
+        verdict.reasons.update(excuses)
+        if not excuses:
+            verdict.findings.append(finding)
+    return verdict
 
 
 def all_programs() -> list[Program]:
@@ -86,15 +106,20 @@ class Checker:
             findings = [each for each in findings if (each.baseline, each.aspect) != (WHOLE, "result")]
         else:
             findings.append(Finding(program.name, PYTHON, 1, "failing", "it passes. Remove it from failing.toml"))
-        verdict = Verdict()
-        for finding in findings:
-            excuses = [reason for reason in reasons if reason.excuses(finding)]
-            verdict.reasons.update(excuses)
-            if not excuses:
-                verdict.findings.append(finding)
+        verdict = _verdict_on(findings, reasons)
         if _PARALLEL.search(program.text) and (draws_all or program.name.startswith(DRAWN)):
             verdict.findings += self._changes_by_graph(program, now, plain_runs)  # No reason excuses these.
         return verdict
+
+    def check_eagerly(self, program: Program, record: Record, reasons: list[Reason]) -> Verdict:
+        """Compare the results of a program's cells in order when they use nodes. They are too brief for that."""
+        released = record.facts_of(program) or []
+        once = replace(program, cells=tuple(cell for cell in program.cells if not cell.is_repeat))
+        eager = self._outcomes(once, Way.EAGER, [])
+        released = released[: len(eager)]
+        worse = [each for each in findings_in(once, eager, record.release, released) if each.aspect == "result"]
+        lost = lost_overlaps(once, eager, record.release, released)
+        return _verdict_on([*faults_in(once, eager), *worse, *lost], reasons)
 
     def _changes_by_graph(
         self, program: Program, now: list[Outcome], plain_runs: list[list[Seen | None]]

@@ -65,6 +65,7 @@ class Finding:
         baseline: The version of the release, `PYTHON` or `WHOLE`.
         cell: Its number, from 1.
         aspect: One of `ASPECTS`. Others cannot have a reason.
+        is_in_order: Whether the notebook has run the cell in order.
     """
 
     program: str
@@ -72,6 +73,7 @@ class Finding:
     cell: int
     aspect: str
     text: str
+    is_in_order: bool = False
 
     def __str__(self) -> str:
         return f"{self.program}, cell {self.cell}, {self.aspect} against {self.baseline}: {self.text}"
@@ -99,8 +101,18 @@ def findings_in(program: Program, now: list[Outcome], baseline: str, then: list[
     findings = []
     for number, (cell, outcome, facts) in enumerate(zip(cells, now, then, strict=True), 1):
         changes = _changes(cell, outcome, facts)
-        findings += [Finding(program.name, baseline, number, aspect, text) for aspect, text in changes]
+        is_in_order = outcome.seen.is_in_order
+        findings += [Finding(program.name, baseline, number, *change, is_in_order) for change in changes]
     return findings
+
+
+def lost_overlaps(program: Program, eager: list[Outcome], baseline: str, then: list[Facts]) -> list[Finding]:
+    """Return the cells whose steps could run at once, and that give nodes nothing although they give all they can."""
+    return [
+        Finding(program.name, baseline, number, "parallel", f"no node works, but {facts.width} steps did", True)
+        for number, (outcome, facts) in enumerate(zip(eager, then, strict=True), 1)
+        if facts.width > 1 and outcome.seen.is_in_order and not (outcome.seen.error or outcome.seen.has_used_nodes)
+    ]
 
 
 def differences_in(program: Program, now: list[Outcome]) -> list[Finding]:

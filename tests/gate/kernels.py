@@ -23,7 +23,7 @@ Output = dict[str, Any]
 LIMIT_S = 120
 """Ends a cell that hangs, and none that is slow because the machine is busy."""
 _PROBE = "__import__('importlib').import_module('tests.gate.probe')"
-_FIRST_RUN = "%%mpreg_workflow\n_first = abs(1)"
+_FIRST_RUN = "%%mpreg_workflow --no-assign\n_first = abs(1)"
 
 
 class Way(Enum):
@@ -33,6 +33,8 @@ class Way(Enum):
     PRODUCT = "product"
     WHOLE = "whole"
     """With mpreg_lab, which splits no statement."""
+    EAGER = "eager"
+    """With mpreg_lab, whose cells in order give nodes all calls and loops that can leave, however brief they are."""
 
 
 class KernelError(Exception):
@@ -144,6 +146,9 @@ class Kernel:
         if self.way is Way.WHOLE:
             splitter = "__import__('importlib').import_module('mpreg_lab.stages.splitter')"
             self._must_run(f"{splitter}.IS_ENABLED = False", silent=True)
+        if self.way is Way.EAGER:
+            nodes = "__import__('importlib').import_module('tests.support.fast_nodes')"
+            self._must_run(f"{nodes}.send_all_calls(); {nodes}.send_all_loops()", silent=True)
 
     def _environment(self) -> dict[str, str]:
         """That of a user, without the settings of other tests."""

@@ -68,6 +68,8 @@ def begin(folder: str) -> None:
     # A loop that must run in order says so only the first time, and a program runs again with `--graph`.
     if history := sys.modules.get("mpreg_lab.parallel_loops.runtime.planning.history"):
         history.forget_loops()
+    if timings := sys.modules.get("mpreg_lab.notebook.in_order.timings"):
+        timings.forget_timings()
     _forget_modules(os.getcwd())  # noqa: PTH109
     os.chdir(folder)
     if has_extension:
@@ -84,16 +86,19 @@ def observe(names_in_run: list[str]) -> None:
     namespace = get_ipython().user_ns
     values = {name: value for name, value in namespace.items() if name not in _start["names"] and name[0] != "_"}
     run = values.pop("run", None)
-    steps, metadata = [], {}
+    steps, metadata, is_in_order = [], {}, False
     if run is not _last_run[0] and hasattr(run, "record"):
         _last_run[0] = run
-        values |= _results(run, names_in_run)
+        is_in_order = type(run).__name__ == "CellRun"
+        values |= {} if is_in_order else _results(run, names_in_run)
         steps = _steps(run.record)
         metadata = _metadata_under_nbval(run)
     elif type(shown := get_ipython().last_execution_result.result).__module__.startswith("mpreg_lab."):
         metadata = _metadata_under_nbval(shown)  # That of a dry run.
     variables = {name: _shortened(describe(value)) for name, value in values.items() if not isinstance(value, _CODE)}
-    _answer({"variables": variables, "files": _files(), "steps": steps, "metadata": metadata})
+    _answer(
+        {"variables": variables, "files": _files(), "steps": steps, "metadata": metadata, "is_in_order": is_in_order}
+    )
 
 
 def describe(value: Any, depth: int = 0) -> str:
@@ -186,6 +191,7 @@ def _steps(record: Any) -> list[dict[str, Any]]:
             {
                 "name": name,
                 "status": step.status.value,
+                "node": step.node,
                 "needs": list(step.plan.needs),
                 "key": getattr(getattr(step, "cache", None), "key", ""),
                 "is_helper": line is not None and line.is_helper,

@@ -55,10 +55,12 @@ class Loss(Reason, frozen=True):
     Attributes:
         gain: What users get in return.
         upgrade: A quote from the step in the changelog that tells them what to do.
+        in_order: Whether it only holds for cells that the notebook runs in order.
     """
 
     gain: str
     upgrade: str
+    in_order: bool = False
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -70,7 +72,8 @@ class Loss(Reason, frozen=True):
         return self.gain
 
     def excuses(self, finding: Finding) -> bool:
-        return finding.baseline not in (WHOLE, PYTHON) and super().excuses(finding)
+        is_on_path = finding.is_in_order or not self.in_order
+        return finding.baseline not in (WHOLE, PYTHON) and is_on_path and super().excuses(finding)
 
 
 class Splitting(Reason, frozen=True):

@@ -45,6 +45,7 @@ class Seen:
         files: The same for the files in the folder of the program.
         steps: Those of its run: see `probe`.
         metadata: What the saved view of that run has under nbval.
+        is_in_order: Whether the notebook has run it in order.
     """
 
     error: str = ""
@@ -56,6 +57,7 @@ class Seen:
     files: dict[str, str] = field(default_factory=dict)
     steps: list[dict[str, Any]] = field(default_factory=list)
     metadata: dict[str, Any] = field(default_factory=dict)
+    is_in_order: bool = False
 
     @property
     def lines(self) -> list[str]:
@@ -70,12 +72,16 @@ class Seen:
 
     @property
     def is_split(self) -> bool:
-        return any(step["is_stage"] for step in self.steps)
+        return not self.is_in_order and any(step["is_stage"] for step in self.steps)
+
+    @property
+    def has_used_nodes(self) -> bool:
+        return any(step["node"] not in (None, "notebook") for step in self.steps)
 
     @property
     def width(self) -> int:
-        """How many of its steps can run at once, by their edges. 0 unless all of them have run."""
-        if any(step["status"] != "done" for step in self.steps):
+        """How many of its steps can run at once, by their edges. 0 unless all of them have run as steps."""
+        if self.is_in_order or any(step["status"] != "done" for step in self.steps):
             return 0
         graph = nx.DiGraph([(need, step["name"]) for step in self.steps for need in step["needs"]])
         shown = {step["name"] for step in self.steps if not step["is_helper"]}

@@ -1,13 +1,11 @@
 """A cell that runs in order is still a workflow: it has a run, sweeps, a history and exports."""
 
 import gc
-import subprocess
-import sys
 import weakref
 
 import pytest
 
-from mpreg_lab import running_clusters
+from mpreg_lab import Ref, Step, running_clusters
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import RunTimeoutError, SavedRunError, StepSkippedError, UnknownStepError
 
@@ -97,15 +95,15 @@ def test_timeout_stops_a_line_in_the_notebook(cells):
     assert cells.names["run"]["a"] == 1
 
 
-def test_exports(cells, tmp_path):
+def test_exports(cells):
     cells.begin("def double(x): return 2 * x")
     cells.run("a = double(2)\nb = double(a)", "-o run")
     run = cells.names["run"]
     assert list(Run.from_json(run.to_json()).record.steps) == ["a", "b"]
     assert "a" in run.to_html()
-    run.to_python(tmp_path / "script.py")
-    done = subprocess.run([sys.executable, tmp_path / "script.py"], capture_output=True, text=True, check=True)
-    assert "8" in done.stdout
+    script = {"__name__": "script"}
+    exec(run.to_python(), script)
+    assert script["workflow"].steps == (Step("a", "double", (2,)), Step("b", "double", (Ref("a"),)))
 
 
 def test_history_lists_the_cell(cells):
