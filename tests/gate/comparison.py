@@ -109,7 +109,7 @@ def findings_in(program: Program, now: list[Outcome], baseline: str, then: list[
 def lost_overlaps(program: Program, eager: list[Outcome], baseline: str, then: list[Facts]) -> list[Finding]:
     """Return the cells whose steps could run at once, and that give nodes nothing although they give all they can."""
     return [
-        Finding(program.name, baseline, number, "parallel", f"no node works, but {facts.width} steps did", True)
+        Finding(program.name, baseline, number, "parallel", f"no node works. {outcome.seen.messages[:300]!r}", True)
         for number, (outcome, facts) in enumerate(zip(eager, then, strict=True), 1)
         if facts.width > 1 and outcome.seen.is_in_order and not (outcome.seen.error or outcome.seen.has_used_nodes)
     ]

@@ -438,13 +438,15 @@ class SavedRun:
 
         record = self._drawn
         variables = self._saved_variables(record, is_report=True)
-        results: Mapping[str, object] = self.shown_results()
-        if self.record.loop is None:
-            results = visible_results(record, results, has_output=False)
+        results = self._reported_results(record)
         figures = figures_in(printed for _, printed in sorted(self._whole_output().items()))
         results = {name: value for name, value in results.items() if not (figures and is_drawn(record, name, value))}
         with DRAWING:
             return _written(run_page(record, results, self._source_text, variables, figures), path)
+
+    def _reported_results(self, record: RunRecord) -> Mapping[str, object]:
+        results = self.shown_results()
+        return results if self.record.loop is not None else visible_results(record, results, has_output=False)
 
     def _whole_output(self) -> dict[int, str]:
         """Return what the steps have printed and drawn, by their rows. Reused ones did that in an earlier run."""

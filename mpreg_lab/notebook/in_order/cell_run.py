@@ -29,7 +29,7 @@ from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedRecord
 from mpreg_lab.view.summaries.tables import items_frame
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.parameters import step_with
-from mpreg_lab.workflow.record import RunStatus, StepStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
 from mpreg_lab.workflow.steps.names import by_name
 
 from .cell_text import CellText
@@ -264,7 +264,7 @@ class CellRun(ObservedRun):
             table = table.reset_index(drop=True).reindex(range(len(collected)))
             table["result"] = collected
         table.index = [f"{fan_out}[{position}]" for position in range(len(collected))]
-        return table
+        return table.rename_axis("step")
 
     def ref(self, name: str) -> Any:
         """Return a result for use as an argument in other workflows. It is in this process, so that is its value."""
@@ -275,6 +275,9 @@ class CellRun(ObservedRun):
 
     def _requested_results(self) -> dict[str, Any]:
         return self.shown_results() | self.results
+
+    def _reported_results(self, record: RunRecord) -> Mapping[str, object]:
+        return self._requested_results()
 
     def _names_to_compare(self) -> Iterable[str]:
         return filter(self._has_value, self.record.writers)

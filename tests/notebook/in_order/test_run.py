@@ -97,13 +97,14 @@ def test_timeout_stops_a_line_in_the_notebook(cells):
 
 def test_exports(cells):
     cells.begin("def double(x): return 2 * x")
-    cells.run("a = double(2)\nb = double(a)", "-o run")
+    cells.run("a = double(123_456)\nb = double(a)", "-o run")
     run = cells.names["run"]
     assert list(Run.from_json(run.to_json()).record.steps) == ["a", "b"]
-    assert "a" in run.to_html()
+    assert Run.from_json(run.to_json())["b"] == 493_824
+    assert "493" in run.to_html()
     script = {"__name__": "script"}
     exec(run.to_python(), script)
-    assert script["workflow"].steps == (Step("a", "double", (2,)), Step("b", "double", (Ref("a"),)))
+    assert script["workflow"].steps == (Step("a", "double", (123_456,)), Step("b", "double", (Ref("a"),)))
 
 
 def test_history_lists_the_cell(cells):
