@@ -106,7 +106,9 @@ class Offer:
         body: list[ast.stmt] = [assignment(_VALUE, copied_tree(node))]
         loop = at(node, ast.For(target_of(sorted(self.inputs) or ["mpreg_item"]), ast.Tuple([], ast.Load()), body, []))
         context = LoopContext(self._scope, seeded=followed_seeds(self._options, self._variables))
-        prepared = Prepared([ast.fix_missing_locations(loop)], context, self._options._replace(always=True), origin)
+        prepared = Prepared(
+            [ast.fix_missing_locations(loop)], context, self._options._replace(always=True, keeps_effects=False), origin
+        )
         if [each.part for each in prepared.division.lines] != [LoopPart.WORK]:
             raise StaysError(Reason(0, "has a part that needs the notebook"))
         if prepared.has_memoized_functions:  # Python would return the same object again, and fill the cache here.

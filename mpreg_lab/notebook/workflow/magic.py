@@ -71,7 +71,9 @@ def _run_in_order(cell: WorkflowCell, text: CellText) -> object:
         names.lineage.note_assigned({name: source for name, source in origins.items() if name in earlier})
         reads = {name for statement in text.statements for name in statement.reads}
         execution = begin_execution(cell, text.variables, reads, origins, (), used)
-    loops = CellOptions(options.jobs, always=options.always, cluster=options.cluster or settings.current.cluster)
+    loops = CellOptions(
+        options.jobs, always=options.always, cluster=options.cluster or settings.current.cluster, keeps_effects=True
+    )
     flags = Flags(options.name, options.notebook, loops, options.out, options.timeout)
     return CellInOrder(cell.shell, text, flags, partial(_as_workflow, options, cell.text), cell.outdated).run(execution)
 

@@ -26,6 +26,8 @@ class CellOptions(NamedTuple):
 
     Attributes:
         is_for_other_loop: Whether these are the options for a loop in a function, and the cell has a loop of its own.
+        keeps_effects: Whether a loop stays in order if that of its writes would show. A workflow cell has not asked
+            for any one loop to be parallel.
     """
 
     jobs: int | None = None
@@ -41,6 +43,7 @@ class CellOptions(NamedTuple):
     cluster: str | None = None
     dry_run: bool = False
     is_for_other_loop: bool = False
+    keeps_effects: bool = False
 
     @property
     def for_each_item(self) -> list[str]:

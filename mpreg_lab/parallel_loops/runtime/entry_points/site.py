@@ -111,7 +111,13 @@ class Cell:
             return Site(loop, self, self.options)
         # The flags for each item would send even the briefest tasks one by one.
         given = self.options
-        options = CellOptions(given.jobs, independent=given.independent, always=given.always, cluster=given.cluster)
+        options = CellOptions(
+            given.jobs,
+            independent=given.independent,
+            always=given.always,
+            cluster=given.cluster,
+            keeps_effects=given.keeps_effects,
+        )
         return Site(loop, self, options)
 
     def look_again(self) -> None:

@@ -54,6 +54,7 @@ from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .library_settings import LibrarySettings
+from .ordered_effects import ordered_effect
 from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
@@ -144,6 +145,8 @@ class Prepared:
             if found.keys() <= context.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
                 raise StaysError(Reason(0, next(iter(found.values())), Cause.CHECK))
             context = replace(context, learned={**context.learned, **found})
+        if options.keeps_effects and (reason := ordered_effect(levels[0], self._work_nodes(), context.scope.variables)):
+            raise StaysError(reason)
         self._check_modules_and_classes()
         self._check_recorded_warnings()
         self.function = self._function()
