@@ -8,7 +8,11 @@ from __future__ import annotations
 import re
 import tempfile
 from pathlib import Path
+from unittest import mock
 
+from mpreg_lab import running_clusters
+from mpreg_lab.notebook.workflow import magic
+from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from tests.docs.pages import ROOT
 from tests.notebook.parallel.comparing import Notebook, open_notebook
 
@@ -83,33 +87,30 @@ FORMS = {
 """What a loop does, and its code, which is indented by one space for each level."""
 
 
-def is_parallel_as_workflow(notebook: Notebook, cell: str) -> bool:
-    """Whether `%%mpreg_workflow` gives the items of a loop steps of their own. Its results must be Python's."""
-    plain, seen = notebook.both_as_workflow(SETUP, cell)
+def is_parallel(notebook: Notebook, cell: str, first_line: str) -> bool:
+    """Whether a magic runs a loop on the nodes. Its results must be Python's."""
+    notebook.begin(SETUP)
+    plain = notebook.run(f"# plain\n{cell}")
     assert plain.error is None, (cell, plain.error)
-    assert not seen.differences(plain), (cell, seen.differences(plain))
-    assert "items one after another, " not in seen.said, (cell, seen.said)  # It has not used the results of its steps.
-    runs = notebook.shell.user_ns["cluster"].runs
-    return any(len(group.steps) > 1 for run in runs for group in run.record.groups)
-
-
-def is_parallel_as_slow_cell(notebook: Notebook, cell: str) -> bool:
-    """Whether `%%mpreg_parallel` runs a loop on the nodes. Its results must be Python's."""
-    runs = notebook.shell.user_ns["cluster"].runs
-    runs.clear()
-    # The flag takes the place of slow calls, so that no time decides.
-    seen = notebook.compare(SETUP, cell, "--always")
-    return len(runs) > 0 and not seen.reasons
+    notebook.begin(SETUP)
+    for cluster in running_clusters():
+        cluster.runs.clear()
+    seen = notebook.run(f"{first_line}\n{cell}")
+    assert not seen.differences(plain), (first_line, cell, seen.differences(plain), seen.said)
+    return any(len(cluster.runs) > 0 for cluster in running_clusters()) and not seen.reasons
 
 
 def table_of_forms(folder: Path) -> str:
-    """Run all forms on one cluster in an empty folder, and return the table."""
-    rows = ["| the loop | example | `%%mpreg_workflow` | `%%mpreg_parallel` |", "| --- | --- | --- | --- |"]
-    with open_notebook(folder, "%mpreg start 2 --processes\n%mpreg config view none") as notebook:
+    """Run all forms on the automatic cluster in an empty folder, and return the table. The magics must agree."""
+    rows = ["| the loop | example | runs |", "| --- | --- | --- |"]
+    # `--always` takes the place of slow calls, so that no time decides. As a flag, it would make a workflow's lines
+    # steps, so only its loops get it.
+    always = mock.patch.object(magic, "CellOptions", lambda *_, **__: CellOptions(always=True))
+    with open_notebook(folder, "%mpreg config view none") as notebook, always:
         for title, cell in FORMS.items():
-            found = is_parallel_as_workflow(notebook, cell), is_parallel_as_slow_cell(notebook, cell)
-            verdicts = ["**parallel**" if is_parallel else "in order" for is_parallel in found]
-            rows.append(f"| {' | '.join([title, _as_markdown(cell), *verdicts])} |")
+            found = is_parallel(notebook, cell, "%%mpreg_parallel --always")
+            assert is_parallel(notebook, cell, "%%mpreg_workflow") == found, f"the magics differ if a loop {title}"
+            rows.append(f"| {title} | {_as_markdown(cell)} | {'**parallel**' if found else 'in order'} |")
     return "\n".join(rows)
 
 

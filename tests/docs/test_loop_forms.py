@@ -3,7 +3,7 @@
 from tests.docs.loop_forms import PAGE, TABLE, table_of_forms
 
 
-def test_the_table_says_what_each_magic_does_with_each_form(tmp_path):
+def test_the_table_says_what_both_magics_do_with_each_form(tmp_path):
     [on_page] = TABLE.findall(PAGE.read_text(encoding="utf-8"))
 
     found = table_of_forms(tmp_path)
