@@ -110,38 +110,28 @@ def _notation_help() -> str:
     return _NOTATION.replace("OPTIONS", "\n".join(chain.from_iterable(options)))
 
 
-_NOTATION = """A workflow cell, also written %%mpreg, is Python. Its lines become steps:
+_NOTATION = """A workflow cell, also written %%mpreg, is Python, and assigns its variables.
+The notebook runs its lines in order. Meanwhile, nodes make later calls that
+only compute or read, and share the items of loops:
+
+  north  = forecast(load("north"))
+  south  = forecast(load("south"))
+  scores = [score(k, north, south) for k in ks]
+  max(scores)
+
+The last line is the value of the cell. A ; at the end hides it and the view.
+
+All lines are steps on nodes with --always, on your own cluster, with the
+cache, and if a line has resources or options:
 
   rows    = parse_csv(text)                 @ "csv-parser"
   clean   = clean_rows(rows, drop=["id"])   @ "clean" | retries(3, backoff=0.2)
-  summary = aggregate(clean, by="region")   @ ("gpu", "model") | timeout(5)
-  scores  = [score(c, summary) @ "gpu" for c in chunks]
-  report  = format_report(summary, title=f"{year}") | node("output")
-  report, scores
+  scores  = [score(c, clean) @ "gpu" for c in chunks]
 
   name = function(...)    A step. %mpreg functions lists the functions
-  rows                    The result of the step `rows`, also of an earlier cell
-  rows["total"]  rows[0]  A part of the result. rows.total is a field
-  [rows, 1]  {"x": rows}  Results inside lists, tuples, sets, values of dicts
-  rows["x"].mean()  a + b An expression with results is a step, too
-  anything else           An expression, which the notebook evaluates once,
-                          before the run starts. Strings are always strings
+  [f(x) for x in xs]      One step for each x: scores[0], scores[1], ...
   @ "gpu"  @ ("a", "b")   The node must have these resources
 OPTIONS
-  [f(x) for x in xs]      One step for each x: scores[0], scores[1], ...
-                          `scores` is the list of their results
-                          If xs is a result, the graph grows when it is known
-  {x: f(x) for x in xs}   The same, and the result is a dict
-  a, b = function(...)    A step, and a step for each part of its result
-  function(...)           A step that is named after its source code
-  scores["svc", 10]       The result for these values of the loop variables
-  merge(*scores)          Each result is an argument
-  report, scores          The last line names the results to return. Default:
-                          the results that no step uses. Its value is shown,
-                          as in any cell
-  if  for  with  x += 1   Other statements work too. Lines that depend on one
-                          object, such as a figure, are joined into one step
-  ;                       At the end: run the workflow, but show no view
 
 Afterwards, with -o run:
 
