@@ -105,7 +105,7 @@ def table_of_forms(folder: Path) -> str:
     rows = ["| the loop | example | runs |", "| --- | --- | --- |"]
     # `--always` takes the place of slow calls, so that no time decides. As a flag, it would make a workflow's lines
     # steps, so only its loops get it.
-    always = mock.patch.object(magic, "CellOptions", lambda *_, **__: CellOptions(always=True))
+    always = mock.patch.object(magic, "CellOptions", return_value=CellOptions(always=True))
     with open_notebook(folder, "%mpreg config view none") as notebook, always:
         for title, cell in FORMS.items():
             found = is_parallel(notebook, cell, "%%mpreg_parallel --always")
