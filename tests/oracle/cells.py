@@ -377,7 +377,7 @@ def generate(seed: int) -> Program:
     looks = tuple(
         each + "\nobserve(stored_SEED(), posted_SEED(), python_SEED(texts_SEED['note']))" * has_places for each in looks
     )
-    magic = f"%%mpreg_workflow {'--assign' if assigns else '-o run_SEED'}" + " --cache" * has_cache
+    magic = f"%%mpreg_workflow {'--assign' if assigns else '--no-assign -o run_SEED'}" + " --cache" * has_cache
 
     def cell(source: str, plain: str = "", **options: Any) -> Cell:
         return Cell(source.replace("SEED", str(seed)), (plain or source).replace("SEED", str(seed)), **options)

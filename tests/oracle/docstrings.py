@@ -83,7 +83,7 @@ def differences(notebook: Notebook, chosen: Iterable[Example], *, assigns: bool)
     for example in chosen:
         notebook.require(f"{_ASSUMED}\n{example.imports}")
         pyplot.close("all")
-        outcome = notebook.run(f"%%mpreg_workflow -o run {'--assign' * assigns}\n{example.cell}")
+        outcome = notebook.run(f"%%mpreg_workflow -o run {'' if assigns else '--no-assign'}\n{example.cell}")
         if outcome.error is not None:
             yield Difference(example.name, "error", repr(outcome.error)[:300])
         elif wrong := _wrong_parts(example, names if assigns else names["run"], outcome.printed):

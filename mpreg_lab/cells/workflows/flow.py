@@ -236,7 +236,7 @@ class Flow:
             self._add(Statement(position, each, effects, follows_removal=follows_removal))
             follows_removal |= effects.may_remove_files()
         self.doubts += [
-            f"line {line} works on a copy of {name!r}, so the run lacks that change. To keep it, add --assign"
+            f"line {line} works on a copy of {name!r}, so the run lacks that change. To keep it, remove --no-assign"
             for name, line in self.unseen.items()
             if name not in self._used_iterators  # A later cell that wants their remaining items gets a message.
         ]
@@ -549,7 +549,7 @@ class Flow:
         if not self.rules.has_only_steps and not any(each.options for each in self._written[: statement.position + 1]):
             self._run_here(statement, reason)
             return
-        remedy = "add --assign" if self.rules.has_only_steps else "run the line in a plain cell"
+        remedy = "remove --no-assign" if self.rules.has_only_steps else "run the line in a plain cell"
         self.doubts.append(
             f"line {statement.node.lineno} {reason}, but its step has copies. For the result of plain Python, {remedy}"
         )
@@ -727,7 +727,7 @@ class Flow:
                     del self.unseen[name]
                     self.doubts.append(
                         f"{name!r} keeps its own fit, because later lines fit copies. In plain Python, those lines "
-                        "would change this model too. To get that behavior, add --assign"
+                        "would change this model too. To get that behavior, remove --no-assign"
                     )
             statement.changed = []
         # Of several fits in assignments, only the last one would stay in plain Python.
@@ -755,7 +755,7 @@ class Flow:
                 self._told.add(name)
                 self.doubts.append(
                     f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the "
-                    "notebook, add --assign"
+                    "notebook, remove --no-assign"
                 )
 
     def _is_used_after(self, name: str, statement: Statement) -> bool:
@@ -815,7 +815,7 @@ class Flow:
                 statement.foreseen.add(name)
                 self.doubts.append(
                     f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
-                    f"{user.node.lineno} does not see the change. Return the changed value, or add --assign"
+                    f"{user.node.lineno} does not see the change. Return the changed value, or remove --no-assign"
                 )
 
     def _doubt_early_changes(self, statement: Statement) -> None:
@@ -826,8 +826,8 @@ class Flow:
             if names := self._seeing(early & reach(other.effects.passed), statement.effects.reads):
                 self.doubts.append(
                     f"line {statement.node.lineno} changes {names[0]!r} in an argument, before the run, so line "
-                    f"{other.node.lineno} may see the change too early. To keep the order of plain Python, add "
-                    "--assign"
+                    f"{other.node.lineno} may see the change too early. To keep the order of plain Python, remove "
+                    "--no-assign"
                 )
                 return
 
@@ -869,7 +869,7 @@ class Flow:
             else:
                 self.doubts.append(
                     f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the "
-                    "notebook, and not from this cell. Pass the variable as an argument, or add --assign"
+                    "notebook, and not from this cell. Pass the variable as an argument, or remove --no-assign"
                 )
             # The function may be called before the statement assigns one of its variables.
             if not hasattr(statement.node, "body") or function.code.names & self._values.keys():

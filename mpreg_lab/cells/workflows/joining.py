@@ -110,7 +110,7 @@ def _join_draws(flow: Flow) -> None:
             if Act.SEEDS in earlier.effects.acts and Act.SEEDS not in later.effects.acts:
                 flow.doubts.append(
                     f"line {later.node.lineno} may draw random numbers, which do not follow the seed that line "
-                    f"{earlier.node.lineno} sets in a function. Set the seed in a line of its own, or add --assign"
+                    f"{earlier.node.lineno} sets in a function. Set the seed in a line of its own"
                 )
                 return
         if not seeded:
@@ -118,7 +118,7 @@ def _join_draws(flow: Flow) -> None:
         if flow.rules.has_only_steps:
             flow.doubts += [
                 f"line {each.node.lineno} may draw random numbers, which do not follow the seed of the "
-                "notebook. Set the seed in this cell, or add --assign"
+                "notebook. Set the seed in this cell, or remove --no-assign"
                 for each in on_nodes[:1]
             ]
             return

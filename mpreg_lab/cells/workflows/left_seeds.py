@@ -21,7 +21,7 @@ class LeftSeed(NamedTuple):
 
 
 def left_seeds(observed: Observed, failed_line: int | None = None) -> dict[str, LeftSeed]:
-    """Return them by the names of the modules. Without `--assign`, a cell leaves the notebook alone.
+    """Return them by the names of the modules. With `--no-assign`, a cell leaves the notebook alone.
 
     Args:
         failed_line: The first line that has failed. Python would not have run those below it.

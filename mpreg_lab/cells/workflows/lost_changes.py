@@ -40,7 +40,7 @@ class LostChanges:
     """Compares the findings of a run with what its cell has expected.
 
     Args:
-        final: The steps and fan-outs whose results become variables with `--assign`.
+        final: The steps and fan-outs whose results become variables, unless the cell has `--no-assign`.
         replaced: The variables that the cell assigns or changes.
         seeded: The global generators that have a seed in the notebook, also from an import in the cell.
     """

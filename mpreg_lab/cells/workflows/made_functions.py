@@ -1,6 +1,6 @@
 """Functions that a step has defined, as in a loop. Their global variables are those of the step, which has ended.
 
-With `--assign`, a variable with such a function gets one that reads the variables of the notebook, as in Python.
+In a cell that assigns, a variable with such a function gets one that reads the variables of the notebook, as in Python.
 A function inside another value cannot be replaced. It is named if it reads a variable that its own statement assigns.
 """
 

@@ -419,7 +419,7 @@ class _Translation:
                 and not rules.assigns
                 and self._source.words(node) & self._flow.made_here.keys() - each.effects.certain
             ):
-                raise self._source.error(node, "a magic only sees the variables of the notebook. Add --assign")
+                raise self._source.error(node, "a magic only sees the variables of the notebook. Remove --no-assign")
             self.cell.first.append((each, self._compiled([node], "cell")))
         if rules.here:
             last = self._flow.here[rules.here - 1].node.end_lineno

@@ -435,8 +435,8 @@ class CellNames:
         used.add(run, step)
         if number := outcome.unseen.get(name):
             terminal.warn(
-                f"{name!r} does not have the change in line {number} of its cell. To keep that change, add --assign "
-                "to that cell"
+                f"{name!r} does not have the change in line {number} of its cell. To keep that change, remove "
+                "--no-assign from that cell"
             )
         if stand_in is not None:
             return {name: stand_in}
@@ -451,13 +451,13 @@ class CellNames:
         name = found[1]
         remedy = self._remedy(name, source)
         if _is_imported(source.cell.outcome.values.get(name)):
-            remedy = "move its import to an ordinary cell, or add --assign to %%mpreg_workflow"
+            remedy = "move its import to an ordinary cell, or remove --no-assign from %%mpreg_workflow"
         terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 
     def _remedy(self, name: str, source: _Source) -> str:
         if source.cell.assigns:
             return "wait for the run with %mpreg wait"
-        remedy = "add --assign to %%mpreg_workflow"
+        remedy = "remove --no-assign from %%mpreg_workflow"
         if source.run is None:
             return remedy
         if variable := variable_of(source.run, self._variables):

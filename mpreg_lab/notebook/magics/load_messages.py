@@ -21,11 +21,11 @@ _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomSt
 _GENERATORS |= {("faker", "Faker")}
 _TAKES_ONE = ("pop", "popleft", "popitem")
 _REMEDY = "To give each request another value, use --each"
-_ASSIGN = re.compile(r",? or add --assign\b[^.\n]*|\. [^.\n]*[Aa]dd --assign\b[^.\n]*")
+_ASSIGN = re.compile(r",? or remove --no-assign\b[^.\n]*|\. [^.\n]*[Rr]emove --no-assign\b[^.\n]*")
 
 
 def without_assign(text: str) -> str:
-    """Remove the advice of workflow cells to add an option that a load test cannot have."""
+    """Remove the advice of workflow cells about an option that a load test does not have."""
     return _ASSIGN.sub("", text)
 
 

@@ -27,7 +27,7 @@ def listed(ran):
     return [(each.name, each.type_name, each.size) for each in page_of(ran).variables]
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_the_variables_are_listed_once_in_the_order_of_the_cell(cell, flags):  # noqa: F811
     ran = cell(
         "import math\nz = scale(2)\nn = 3\nb, a = pair()\nz = scale(z, n)\nprint(z)\n"
@@ -76,7 +76,7 @@ def test_a_list_that_is_one_step_has_a_table_and_a_chart(cell):  # noqa: F811
 
 def test_a_fan_out_of_data_types_has_a_report_and_a_table(cell, shell):  # noqa: F811
     run(shell, "import numpy as np\ndef kind(x):\n    return np.dtype(f'i{x}')")
-    ran = cell("kinds = [kind(x) for x in xs]", "")
+    ran = cell("kinds = [kind(x) for x in xs]", "--no-assign")
 
     assert "int16" in ran.to_html()
     assert [row.texts[2] for row in page_of(ran).items.rows] == ["int8", "int16"]
@@ -107,7 +107,7 @@ def patient(monkeypatch):
 
 
 @pytest.mark.usefixtures("patient")
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_saved_notebooks_and_reports_list_the_variables_without_their_values(cell, flags):  # noqa: F811
     ran = cell(
         "import numpy as np\npin = scale(4711, 3)\nkey = token()\nzeros = np.zeros((pin, len(key)))\nzeros.sum()", flags
@@ -129,7 +129,7 @@ def test_the_saved_list_has_failed_variables_and_outlives_the_cluster(cell, shel
 
 
 @pytest.mark.usefixtures("patient")
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_sweep_is_saved_as_a_chart_whatever_the_form_of_its_cell(cell, flags):  # noqa: F811
     chart = ': result by x. Highest 6 at x=2. Lowest 3 at x=1."'
     for text in (
@@ -195,7 +195,7 @@ def test_the_rows_that_were_shown_can_be_copied_after_the_cluster_has_stopped(ce
 
 
 def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell):  # noqa: F811
-    ran = cell("ys = [scale(x, 2275307.09) for x in xs]", "")
+    ran = cell("ys = [scale(x, 2275307.09) for x in xs]", "--no-assign")
     saved = saved_html(ran)
 
     assert ">2275307.09<" in saved
@@ -206,7 +206,7 @@ def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell):  # n
 
 @pytest.mark.usefixtures("patient")
 def test_nbval_gets_the_view_that_users_see_and_ignores_its_charts(cell, monkeypatch):  # noqa: F811
-    ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "")
+    ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "--no-assign")
     saved = saved_html(ran)
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
     under_nbval = compared = saved_html(ran)

@@ -210,7 +210,7 @@ def test_a_cell_of_steps_shows_its_result_once(cell):
         return cell.captured.stdout + "".join(output.data["text/plain"] for output in cell.captured.outputs)
 
     for text in ("key = token()", "key = token()\nkey", "token()", "key = token()\nn = len(key)\nkey, n"):
-        cell(text, "")
+        cell(text, "--no-assign")
         assert shown().count("hush-42") == 1, text
 
 

@@ -169,7 +169,7 @@ def test_views_lack_passphrases_and_the_keys_of_any_service(cell, shell):  # noq
     run(shell, SETUP + "def keys(name): return pd.DataFrame({name: hashes})")
     shell.user_ns.update(phrases=PASSPHRASES, hashes=HASHES)
 
-    shown = everything_of(cell("ys = [ask(token=token) for token in phrases]", ""))
+    shown = everything_of(cell("ys = [ask(token=token) for token in phrases]", "--no-assign"))
 
     assert not [phrase for phrase in PASSPHRASES if phrase in shown]
     for name, is_id in {
@@ -179,18 +179,18 @@ def test_views_lack_passphrases_and_the_keys_of_any_service(cell, shell):  # noq
         "wind_turbine_key": True,
         "dim_sales_key": True,
     }.items():
-        assert (HASHES[0] in cell(f"y = keys({name!r})", "").to_html()) == is_id, name
+        assert (HASHES[0] in cell(f"y = keys({name!r})", "--no-assign").to_html()) == is_id, name
 
 
 def test_masking_can_be_turned_off(cell, shell):  # noqa: F811
     run(shell, SETUP)
 
     run(shell, "%mpreg config mask off")
-    shown = cell("y = table()", "").to_html()
+    shown = cell("y = table()", "--no-assign").to_html()
     run(shell, "%mpreg config --reset")
 
     assert "hush-42" in shown
-    assert "hush-42" not in cell("y = table()", "").to_html()
+    assert "hush-42" not in cell("y = table()", "--no-assign").to_html()
 
 
 def test_the_note_on_a_failed_item_lacks_its_password():

@@ -74,30 +74,35 @@ def test_a_detached_run_assigns_after_its_end_and_keeps_newer_values(shell):
 def test_one_message_names_the_variables_that_keep_their_old_values(shell):
     run(shell, "import math\nrows = n = [0]")
 
-    (message,) = said(shell, "%%mpreg -o first\nimport math\nrows = load()\nn = len(rows)\nnew = abs(n)").splitlines()
+    (message,) = said(
+        shell, "%%mpreg --no-assign -o first\nimport math\nrows = load()\nn = len(rows)\nnew = abs(n)"
+    ).splitlines()
 
-    assert all(part in message for part in ("old 'rows', 'n'.", 'first["rows"]', "--assign"))
-    assert 'first["rows"]' in said(shell, "%%mpreg -o second\nsize = len(rows)")
+    assert all(part in message for part in ("old 'rows', 'n'.", 'first["rows"]', "--no-assign"))
+    assert 'first["rows"]' in said(shell, "%%mpreg --no-assign -o second\nsize = len(rows)")
     assert run(shell, "second['size']") == 1
-    assert said(shell, "%%mpreg\nload = load()") == ""
+    assert said(shell, "%%mpreg --no-assign\nload = load()") == ""
 
 
 def test_a_name_error_says_how_to_get_the_step(shell):
-    run(shell, "%%mpreg -o first\nk = 2\nrows = load()")
+    run(shell, "%%mpreg --no-assign -o first\nk = 2\nrows = load()")
 
     assert 'first["rows"]' in said(shell, "len(rows)")
     assert 'first["k"]' in said(shell, "k")
     assert run(shell, "first['k'], first.rerun()['k']") == (2, 2)
-    assert "--assign" not in said(shell, "len(other)")
+    assert "--no-assign" not in said(shell, "len(other)")
 
 
 def test_a_cell_uses_the_latest_names_of_earlier_cells(shell):
-    run(shell, "%%mpreg\nimport math")
-    run(shell, "%%mpreg\nrows = load()\nsizes = [abs(x) for x in rows]\necho = echo(5)\nmax = max(rows)")
-    run(shell, "%%mpreg\nrows = sorted(rows)")
-    run(shell, "%%mpreg\nrows.append(4)")
+    run(shell, "%%mpreg --no-assign\nimport math")
+    run(shell, "%%mpreg --no-assign\nrows = load()\nsizes = [abs(x) for x in rows]\necho = echo(5)\nmax = max(rows)")
+    run(shell, "%%mpreg --no-assign\nrows = sorted(rows)")
+    run(shell, "%%mpreg --no-assign\nrows.append(4)")
     gc.collect()
-    run(shell, "%%mpreg -o run\ndef top(): return max(sizes)\na = rows.index(4)\nb = math.prod(rows)\nc = echo(top())")
+    run(
+        shell,
+        "%%mpreg --no-assign -o run\ndef top(): return max(sizes)\na = rows.index(4)\nb = math.prod(rows)\nc = echo(top())",
+    )
 
     assert shell.user_ns["run"].results == {"a": 3, "b": 24, "c": 3}
     assert "rows" not in shell.user_ns
@@ -105,27 +110,27 @@ def test_a_cell_uses_the_latest_names_of_earlier_cells(shell):
 
 def test_lines_out_of_order_do_not_use_the_previous_run_of_their_cell(shell):
     for number in (1, 2):
-        assert said(shell, f"%%mpreg -o run\nb = abs(a)\na = abs({number})") == ""
+        assert said(shell, f"%%mpreg --no-assign -o run\nb = abs(a)\na = abs({number})") == ""
         assert run(shell, "run['b']") == number
 
 
 @pytest.mark.parametrize("earlier", ["a = abs(1)", "a = int('x')"])
 def test_an_earlier_step_does_not_replace_one_further_down(shell, earlier):
-    said(shell, f"%%mpreg\n{earlier}")
+    said(shell, f"%%mpreg --no-assign\n{earlier}")
 
-    run(shell, "%%mpreg -o run\nb = abs(a)\na = abs(2)")
+    run(shell, "%%mpreg --no-assign -o run\nb = abs(a)\na = abs(2)")
     assert run(shell, "run['b']") == 2
 
 
-@pytest.mark.parametrize("flag", ["", "--assign"])
+@pytest.mark.parametrize("flag", ["--no-assign", "--assign"])
 def test_lines_that_need_each_other_continue_from_an_earlier_step(shell, flag):
     cell = f"%%mpreg -o run {flag}\nsize = level.bit_length()\nlevel = pow(size, 2)"
     with pytest.raises(CycleError):
         run(shell, cell)
-    said(shell, "%%mpreg\nlevel = int('x')")
+    said(shell, "%%mpreg --no-assign\nlevel = int('x')")
     with pytest.raises(MagicError, match="'level' is a step of an earlier cell, but has no result"):
         run(shell, cell)
-    run(shell, "%%mpreg\nlevel = abs(5)")
+    run(shell, "%%mpreg --no-assign\nlevel = abs(5)")
 
     for expected in (9, 16):
         run(shell, cell)
@@ -144,11 +149,11 @@ def test_a_loop_that_calls_a_function_of_the_cluster_is_told_what_to_write(shell
 
 
 def test_a_step_that_has_failed_is_not_replaced_by_an_older_one(shell):
-    run(shell, "%%mpreg\nn = int('1')")
-    said(shell, "%%mpreg\nn = int('x')")
+    run(shell, "%%mpreg --no-assign\nn = int('1')")
+    said(shell, "%%mpreg --no-assign\nn = int('x')")
 
     with pytest.raises(MagicError, match=r"'n'.*ValueError"):
-        run(shell, "%%mpreg\nm = abs(n)")
+        run(shell, "%%mpreg --no-assign\nm = abs(n)")
 
 
 def test_a_refused_cell_leaves_its_variable_and_the_earlier_steps_alone(shell):
@@ -254,7 +259,7 @@ def test_an_error_before_the_run_names_the_variables_that_python_would_have_assi
         named = set(text.partition("Not assigned: ")[2].partition(".")[0].replace(",", " ").split())
         assert named - {"out"} == names, cell
         assert not names & shell.user_ns.keys(), cell
-    assert "Not assigned" not in said(shell, "%%mpreg\nrows = load()\nbest = twice(unknown)")
+    assert "Not assigned" not in said(shell, "%%mpreg --no-assign\nrows = load()\nbest = twice(unknown)")
 
 
 def test_a_rerun_assigns_the_lines_that_ran_first(shell):
@@ -269,8 +274,8 @@ def test_a_rerun_assigns_the_lines_that_ran_first(shell):
 
 
 def test_a_later_cell_is_told_that_a_step_lacks_a_change(shell):
-    first = said(shell, "%%mpreg\nrows = load()\nother = load()\ntaken = [rows.pop() for _ in 'ab']")
+    first = said(shell, "%%mpreg --no-assign\nrows = load()\nother = load()\ntaken = [rows.pop() for _ in 'ab']")
     assert first.startswith("line 4 works on a copy of 'rows'")
 
-    assert said(shell, "%%mpreg\nfirst = other[0]") == ""
-    assert "'rows' does not have the change in line 4" in said(shell, "%%mpreg\nfirst = rows[0]")
+    assert said(shell, "%%mpreg --no-assign\nfirst = other[0]") == ""
+    assert "'rows' does not have the change in line 4" in said(shell, "%%mpreg --no-assign\nfirst = rows[0]")

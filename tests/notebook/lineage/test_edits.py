@@ -40,7 +40,12 @@ def test_a_name_that_an_earlier_cell_begins_to_assign_outdates_its_users_below(c
 
 @pytest.mark.parametrize(
     ("cell", "code"),
-    [("c3", FILTER.format(1)), ("new", FILTER.format(1)), ("c1", "N = 2"), ("c1", "%%mpreg\nrows = read(1);")],
+    [
+        ("c3", FILTER.format(1)),
+        ("new", FILTER.format(1)),
+        ("c1", "N = 2"),
+        ("c1", "%%mpreg --no-assign\nrows = read(1);"),
+    ],
     ids=["below", "appended", "equal", "not a variable"],
 )
 def test_other_assignments_outdate_nothing(cells, cell, code):

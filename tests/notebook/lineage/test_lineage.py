@@ -15,7 +15,7 @@ SETUP = """%mpreg start 1
 LIMIT = 4
 def read(limit): return list(range(limit))
 def square(xs): return [x * x for x in xs]"""
-FLAGS = ["", "--assign", "--cache", "--assign --cache"]
+FLAGS = ["--no-assign", "--assign", "--no-assign --cache", "--assign --cache"]
 CHAIN = ["raw = read(LIMIT)", "squares = square(raw)", "total = sum(squares)", "half = divmod(total, 2)"]
 
 
@@ -85,7 +85,7 @@ def test_equal_results_outdate_nothing(cells, flags):
         assert cells.states()[1] == state
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_equal_imports_and_nested_constants_outdate_nothing(cells, flags):
     first = "from math import sqrt\nfrom os import environ\ngrid = {'C': [1, %d], 'kinds': {('a', b'b')}}"
     cells.workflow("first", first % 4, flags)

@@ -199,7 +199,7 @@ def test_a_name_outlasts_the_history(cells, monkeypatch):
 def test_an_old_variable_is_a_doubt_unless_it_is_that_of_a_loop(cells, old, is_amber):
     cells.plain(f"{old} = 9")
 
-    cells.workflow("loop", "parts = {}\nfor i in range(2):\n    parts[i] = read(i)", "-o run")
+    cells.workflow("loop", "parts = {}\nfor i in range(2):\n    parts[i] = read(i)", "-o run --no-assign")
 
     assert bool(cells.shell.user_ns["run"].record.notices) is is_amber
 

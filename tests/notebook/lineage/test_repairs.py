@@ -29,7 +29,7 @@ def header(cells):
     return [alert.text for alert in alerts(cells.shell.user_ns["run"].record)]
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_mixed_result_is_outdated_until_the_rest_has_run_again(cells, flags):
     cells.plain("def price(text): return float(text)", "def")
     cells.workflow("prices", PRICES, f"-o run {flags}", fails=True)

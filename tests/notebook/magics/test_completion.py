@@ -156,7 +156,8 @@ def test_completion_never_raises_at_any_position(marked: str):
 
 
 FLAGS = (
-    "--cluster --out --assign --no-assign --timeout --keep --detach --cache --dry-run --plain --check --sample"
+    "--cluster --out --always --no-assign --assign --timeout --keep --detach --cache --dry-run --plain --check"
+    " --sample"
     " --jobs --threads --help"
 )
 LINES: dict[str, tuple[Command | None, str]] = {

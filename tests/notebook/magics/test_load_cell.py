@@ -202,7 +202,7 @@ def test_no_advice_names_an_option_of_workflow_cells(shell, names):
     _, shown = attempt(shell, f"{COUNTED} 1\nprice(order)")
 
     assert "works on a copy of 'order'\n" in shown
-    assert "--assign" not in shown
+    assert "-assign" not in shown
 
 
 def test_options_are_read_as_people_write_them(shell, names):

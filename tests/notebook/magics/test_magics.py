@@ -126,7 +126,7 @@ def test_plain_shows_graph_results_and_times_as_text(shell: InteractiveShell):
     run(shell, "%mpreg start 1")
 
     with capture_output() as shown:
-        shell.run_cell("%%mpreg_workflow --plain\nrows = echo([1, 2])\ntotal = echos(rows)")
+        shell.run_cell("%%mpreg_workflow --no-assign --plain\nrows = echo([1, 2])\ntotal = echos(rows)")
 
     assert "2 steps: 2 done" in shown.stdout
     assert "rows" in shown.stdout
@@ -400,8 +400,8 @@ def test_the_table_of_functions_has_the_resources_of_all_mpreg_servers(shell: In
 def test_runs_are_listed_shown_again_and_cancelled(shell: InteractiveShell):
     run(shell, "%mpreg start 1")
     run(shell, "%%mpreg_functions\nimport asyncio\nasync def hang(): await asyncio.Event().wait()")
-    first = run(shell, "%%mpreg_workflow\na = echo(1)")
-    endless = run(shell, "%%mpreg_workflow --detach\na = hang()")
+    first = run(shell, "%%mpreg_workflow --no-assign\na = echo(1)")
+    endless = run(shell, "%%mpreg_workflow --no-assign --detach\na = hang()")
 
     assert len(run(shell, "%mpreg runs").frame()) == 2  # type: ignore[attr-defined]
     assert len(run(shell, "%mpreg runs --all").frame()) == 2  # type: ignore[attr-defined]
@@ -412,7 +412,7 @@ def test_runs_are_listed_shown_again_and_cancelled(shell: InteractiveShell):
     assert endless.join()  # type: ignore[attr-defined]
     assert endless.status == "cancelled"  # type: ignore[attr-defined]
     assert printed(shell, "%mpreg cancel") == "no run is in progress\n"
-    assert "no node has a function 'zebra'" in failed(shell, "%%mpreg_workflow\na = zebra()")
+    assert "no node has a function 'zebra'" in failed(shell, "%%mpreg_workflow --no-assign\na = zebra()")
     assert repr(run(shell, "%mpreg runs")).endswith("failed     a  1 step, not run")
     assert "cancelled" not in run(shell, "%mpreg run").to_html()  # type: ignore[attr-defined]
 
@@ -421,7 +421,7 @@ def test_runs_with_fan_outs_over_results_are_cancelled_awaited_and_run_again(she
     run(shell, "%mpreg start 1")
     run(shell, "import threading\ngo = threading.Event()\ndef hang(x): return go.wait(60) and x")
     growing = "items = echo([1, 2])\nx = [hang(i) for i in items]"
-    endless: Any = run(shell, f"%%mpreg_workflow --detach -o grown\n{growing}")
+    endless: Any = run(shell, f"%%mpreg_workflow --no-assign --detach -o grown\n{growing}")
 
     assert printed(shell, "%mpreg cancel") == "cancelled 1 run\n"
     assert endless.join(60)
@@ -464,7 +464,9 @@ def test_a_detached_run_is_saved_when_its_cell_ends(
 def test_one_run_of_several_is_cancelled(shell: InteractiveShell):
     run(shell, "%mpreg start 1")
     run(shell, "%%mpreg_functions\nimport asyncio\nasync def hang(): await asyncio.Event().wait()")
-    first, second, third = (run(shell, f"%%mpreg_workflow --detach -o {name}\na = hang()") for name in "xyz")
+    first, second, third = (
+        run(shell, f"%%mpreg_workflow --no-assign --detach -o {name}\na = hang()") for name in "xyz"
+    )
 
     assert printed(shell, "%mpreg cancel x") == "cancelled x\n"
     assert first.join()  # type: ignore[attr-defined]

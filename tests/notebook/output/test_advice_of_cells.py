@@ -18,7 +18,7 @@ CHECK = "def check(x):\n    if x % 2:\n        raise ValueError('odd')\n    retu
     ],
 )
 def test_the_remedy_for_a_name_of_a_workflow_cell_fits_its_kind(printed, line, name, remedy):  # noqa: F811
-    printed(f"%%mpreg -o run\n{line}\na = early(1)")
+    printed(f"%%mpreg --no-assign -o run\n{line}\na = early(1)")
 
     assert remedy in printed(name).splitlines()[-1]
 

@@ -93,20 +93,22 @@ UNSEEN = [
 @on_both
 def test_a_lost_change_gets_one_warning_if_something_would_have_seen_it(notebook):
     for text, options, start in LOST:
-        lines = [line for line in said(notebook, text, options) if not line.startswith("The notebook keeps")]
+        lines = [
+            line for line in said(notebook, text, options or "--no-assign") if not line.startswith("The notebook keeps")
+        ]
 
         assert [line.startswith(start) and "in a plain cell" in line for line in lines] == [True], (text, lines)
         run(notebook, "for name in ('a', 't', 'u', 'w', 'e'): globals().pop(name, None)")
     for text, options in UNSEEN:
-        assert [line for line in said(notebook, text, options) if line.startswith("line")] == [], text
+        assert [line for line in said(notebook, text, options or "--no-assign") if line.startswith("line")] == [], text
         run(notebook, "for name in ('a', 't', 'e'): globals().pop(name, None)")
 
 
 def test_a_cached_step_warns_again_and_names_the_line_that_now_misses_its_change(notebook):
     text = "a = load()\nn = hide(a)"
 
-    (first,) = said(notebook, text, "--cache")
-    (warning,) = said(notebook, f"{text}\nm = count(a)", "--cache -o again")
+    (first,) = said(notebook, text, "--no-assign --cache")
+    (warning,) = said(notebook, f"{text}\nm = count(a)", "--no-assign --cache -o again")
 
     assert run(notebook, "again.record.steps['n'].status") == "cached"
     assert first.startswith("line 3 has changed a copy of 'a', so the run")
@@ -127,8 +129,13 @@ def test_items_that_fit_one_model_anew_only_miss_the_notebook_and_those_that_con
     run(notebook, "from sklearn.linear_model import Ridge, SGDRegressor\nridge, sgd = Ridge(), SGDRegressor()")
     run(notebook, "def score(model, how, y): return getattr(model, how)([[0], [1]], [0, y]).coef_[0]")
 
-    assert "'ridge', so the notebook" in said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "")[0]
-    assert "'sgd', so the other items" in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "")[0]
+    assert (
+        "'ridge', so the notebook" in said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "--no-assign")[0]
+    )
+    assert (
+        "'sgd', so the other items"
+        in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "--no-assign")[0]
+    )
 
 
 @on_processes
@@ -323,12 +330,12 @@ def test_a_slow_loop_that_is_one_step_says_so_while_it_runs(notebook, monkeypatc
 
 
 def test_the_hint_for_a_lost_import_names_both_ways(notebook):
-    said(notebook, "import fractions\nn = count(old)", "")
+    said(notebook, "import fractions\nn = count(old)", "--no-assign")
 
     with capture_output() as captured:
         notebook.run_cell("fractions.Fraction(1)")
 
-    assert "to an ordinary cell, or add --assign" in captured.stdout
+    assert "to an ordinary cell, or remove --no-assign" in captured.stdout
 
 
 def test_a_variable_that_is_not_assigned_keeps_its_old_value(notebook):
@@ -370,7 +377,7 @@ def test_a_list_below_a_seed_has_the_numbers_of_python_and_a_frame(notebook):
     assert run(notebook, "last.frame('peaks')[['size', 'result']].values.tolist() == [[2, right[0]], [5, right[1]]]")
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_loop_whose_function_memoizes_has_a_frame_and_its_items(notebook, flags):
     run(notebook, "known = {}\ndef area(w, h): return known.setdefault((w, h), w * h)")
     loop = "for w in widths:\n  for h in (5, 7):\n    areas.append(area(w, h))"

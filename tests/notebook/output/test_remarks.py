@@ -25,7 +25,7 @@ def nap(x):
 def hashed(x): return hash(x)
 """
 ALERT = "results may differ from plain Python"
-COPY = "%%mpreg\nseen.append(abs(1))\nprint('appended')"
+COPY = "%%mpreg --no-assign\nseen.append(abs(1))\nprint('appended')"
 
 
 @pytest.fixture(scope="module")

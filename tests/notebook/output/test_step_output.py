@@ -43,7 +43,7 @@ def test_prints_follow_the_lines_whichever_step_ends_first(printed):
 
 
 def test_a_cell_that_fails_shows_the_prints_before_the_error(printed):
-    assert re.match("early 1\n.*TypeError", printed("%%mpreg\na = early(1)\nb = abs(a)"))
+    assert re.match("early 1\n.*TypeError", printed("%%mpreg --no-assign\na = early(1)\nb = abs(a)"))
 
 
 def test_a_detached_run_prints_in_the_cell_that_waits_for_it(printed):

@@ -100,7 +100,7 @@ def reduced(run):
 
 
 @pytest.mark.parametrize("call", ["passed(table, n)", "in_global(n)"])
-@pytest.mark.parametrize(("flags", "setup"), [("", ""), ("--assign", "np.random.seed(0)")])
+@pytest.mark.parametrize(("flags", "setup"), [("--no-assign", ""), ("--assign", "np.random.seed(0)")])
 def test_what_the_items_share_is_read_once_for_each_step(notebook, call, flags, setup):
     found = passes(notebook, f"out[n] = {call}", flags, setup)
 

@@ -54,7 +54,7 @@ def needs_of(shell):
 
 
 def test_the_calls_are_independent_steps_in_the_graph(notebook):
-    for flags in ("", "--assign"):
+    for flags in ("--no-assign", "--assign"):
         execute(notebook, "result = both(fit(fit(1)), right=[place(0), 7])", flags)
 
         run = notebook.user_ns["run"]

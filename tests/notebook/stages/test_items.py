@@ -174,7 +174,7 @@ def test_a_check_prevents_the_calls_below_it(notebook):
     assert steps_with(last_run(notebook), "skipped") == ["each s[1]", "each s[2]"]
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_result_that_cannot_be_sent_is_computed_by_the_loop(notebook, flags):
     notebook.begin(SETUP + "def keys(n):\n    return memoryview(bytes(n)) if n == 2 else [n]")
 

@@ -32,4 +32,4 @@ def execute(shell, cell, flags=""):
 
 def variables_of(shell, flags):
     """Return where a user finds the variables of the last workflow cell."""
-    return shell.user_ns if "--assign" in flags else shell.user_ns["run"]
+    return shell.user_ns["run"] if "--no-assign" in flags else shell.user_ns

@@ -76,12 +76,13 @@ def test_the_lines_for_a_nested_call_make_it_a_step(shell, advice):  # noqa: F81
 
 
 def test_the_remedies_for_a_name_of_a_cell_give_its_value(shell, advice):  # noqa: F811
-    run(shell, "%%mpreg\na = inverse(2)")
-    flag, option, item = advice("a", r"add (--\w+) to %%mpreg_workflow, or add (.*) and write (.*)")
+    flagged = "%%mpreg --no-assign"
+    run(shell, f"{flagged}\na = inverse(2)")
+    flag, option, item = advice("a", r"remove (--\S+) from %%mpreg_workflow, or add (.*) and write (.*)")
 
-    run(shell, f"%%mpreg {option}\na = inverse(2)")
+    run(shell, f"{flagged} {option}\na = inverse(2)")
     assert run(shell, item) == run(shell, advice("a", "write (.*), or")) == 0.5
-    run(shell, f"%%mpreg {flag}\na = inverse(2)")
+    run(shell, f"{flagged.replace(flag, '')}\na = inverse(2)")
     assert run(shell, "a") == 0.5
 
 

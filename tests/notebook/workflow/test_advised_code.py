@@ -134,7 +134,7 @@ def test_the_advised_spellings_of_resources_run(shell, said):  # noqa: F811
 
 
 def test_the_advised_lookup_gives_the_result_of_an_earlier_cell(shell, said):  # noqa: F811
-    said("%%mpreg -o first\ntotal = post(4)")
+    said("%%mpreg --no-assign -o first\ntotal = post(4)")
     with capture_output() as output:
         shell.run_cell("total")
 

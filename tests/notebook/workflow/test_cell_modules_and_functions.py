@@ -23,7 +23,7 @@ def test_a_module_sees_the_change_of_its_dict(notebook):
 def test_without_assign_a_message_says_that_the_module_does_not_see_the_change(notebook):
     notebook.begin(MODULE)
 
-    seen = notebook.run("%%mpreg_workflow\nLIMITS['rate'] = slow(1)\nr = outflow(2)")
+    seen = notebook.run("%%mpreg_workflow --no-assign\nLIMITS['rate'] = slow(1)\nr = outflow(2)")
 
     assert "line 2 changes a copy of 'LIMITS', so the module tests.oracle.reservoir" in seen.printed + seen.said
     assert notebook.shell.user_ns["LIMITS"] == {"rate": 1.0}

@@ -116,7 +116,7 @@ CHECKS = [
 ]
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 @pytest.mark.parametrize("check", CHECKS)
 def test_nothing_is_written_below_a_check_that_fails(notebook, check, flags):
     notebook.begin(SETUP)
@@ -129,7 +129,7 @@ def test_nothing_is_written_below_a_check_that_fails(notebook, check, flags):
     assert "out" not in seen.files
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 @pytest.mark.parametrize("line", ["a, b = checked(old), publish(old)", "a, n, b = [stop(1), load(), insert(old)]"])
 def test_nothing_is_written_beside_a_check_that_fails(notebook, line, flags):
     notebook.begin(SETUP)
@@ -168,7 +168,7 @@ WRITES = [
 ]
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 @pytest.mark.parametrize("write", WRITES)
 def test_each_form_of_write_waits_and_runs_only_if_the_check_passes(notebook, write, flags):
     notebook.begin(SETUP)
@@ -262,7 +262,7 @@ def test_a_look_alike_waits_for_nothing(notebook, text):
     assert before(workflow_of(notebook, text), "last") == set()
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_new_check_leaves_the_cached_result_of_a_write(notebook, flags):
     notebook.begin(SETUP)
     write = "done = [publish(str(k), f'{k}.txt') for k in range(2)]"
@@ -298,7 +298,7 @@ def test_an_exit_leaves_the_code_the_variables_and_the_output_of_python(notebook
     assert (seen.error.code, seen.files) == (plain.error.code, {})
 
 
-@pytest.mark.parametrize("flags", ["", "--assign", "--cache"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign", "--cache"])
 @pytest.mark.parametrize("call", ["exit(3)", "quit(3)"])
 def test_the_exit_of_ipython_is_that_of_a_script(notebook, call, flags):
     notebook.begin(SETUP)

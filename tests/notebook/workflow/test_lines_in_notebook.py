@@ -90,7 +90,7 @@ CELLS = [
 ]
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize(("text", "on_nodes"), CELLS)
 def test_a_cell_does_what_python_does_and_its_other_lines_are_steps(notebook, text, on_nodes, flags):
     plain = {}
@@ -106,14 +106,16 @@ def test_a_cell_does_what_python_does_and_its_other_lines_are_steps(notebook, te
     assert on_nodes is None or lines_of(notebook)[1] == on_nodes
     assert by_lines(names["run"].record).status == "done"
     new = {name for name in names.keys() - before - {"run"} if not name.startswith("_")}
-    assert new == (plain.keys() - before - {"__builtins__"} if flags else set())
+    assert new == (plain.keys() - before - {"__builtins__"} if flags == "--assign" else set())
 
 
 @pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
 def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
     run(notebook, "rows = 'of the notebook'")
 
-    shown = execute(notebook, "rows = store.load()\nn = rows.count(1)\npid = place(n)\nk = store.save(pid)\nk + 1", "")
+    shown = execute(
+        notebook, "rows = store.load()\nn = rows.count(1)\npid = place(n)\nk = store.save(pid)\nk + 1", "--no-assign"
+    )
 
     ran = notebook.user_ns["run"]
     steps = by_lines(ran.record).steps
@@ -135,7 +137,7 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
     assert run(notebook, "rows") == "of the notebook"
     with pytest.raises(WorkflowError, match="Run the cell again"):
         ran.rerun(from_step="k")
-    execute(notebook, "later = square(k + n)", "")
+    execute(notebook, "later = square(k + n)", "--no-assign")
     assert run(notebook, "run['later']") == 4
 
 
@@ -281,7 +283,7 @@ def test_lines_above_the_steps_are_in_the_graph(notebook):
     assert lines_of(notebook) == ([3], [4])
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize("notebook", ["a b=gpu"], indirect=True)
 def test_a_placed_step_can_stand_between_lines_that_need_the_notebook(notebook, flags):
     text = "rows = pd.read_sql('select 3 as n', db)\nreport = square(rows) @ 'gpu'\nreport.to_sql('report', db)"
@@ -354,7 +356,7 @@ STAYING = [
 ]
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
 def test_the_notebook_makes_a_value_that_it_needs_and_that_has_stayed_on_its_node(
     notebook, flags, tmp_path, monkeypatch
@@ -482,7 +484,7 @@ def published(table): table.to_csv("published.csv")
 """
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
 def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(notebook, flags):
     notebook.run_cell(SALES, store_history=True).raise_error()
@@ -503,7 +505,7 @@ def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(
     assert "keeps its old" not in shown.stdout
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize("name", ["groups", "_groups"])
 def test_an_earlier_groupby_has_the_change_above_a_write_whatever_its_name_is(notebook, flags, name):
     run(notebook, f"{SALES}\n{name} = sales.groupby(lambda row: 0)")
@@ -524,7 +526,7 @@ def test_an_output_that_ipython_keeps_does_not_hold_a_slow_call_in_the_notebook(
     assert lines_of(notebook) == ([3], [2])
 
 
-@pytest.mark.parametrize("flags", ["--assign", ""])
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 def test_the_run_has_what_the_lines_below_the_steps_change_in_place(notebook, flags):
     run(notebook, "scores = {}")
 

@@ -215,7 +215,7 @@ def test_a_seed_that_the_cache_has_no_state_for_is_named(notebook):
         WORKFLOW + "data = restoring(1)",
         WORKFLOW + "data = load(1, again=True)",
         WORKFLOW + "data = load(1) | seed(3)",
-        "%%mpreg_workflow\ndata = load(1)",
+        "%%mpreg_workflow --no-assign\ndata = load(1)",
     ],
 )
 def test_a_seed_that_ends_with_its_step_leaves_the_notebook_alone(notebook, cell):

@@ -29,7 +29,7 @@ third = types.SimpleNamespace(db=app.db, query=bound_to(app.db))
 def test_a_cell_shows_each_notice_once_and_the_store_has_them(notebook, tmp_path):
     run(notebook, f"import mpreg_lab\nsaving = mpreg_lab.LocalCluster(1, store={str(tmp_path)!r})\nm = 0")
 
-    lines = said(notebook, "a = load()\nn = hide(a)\nm = count(a)", "-o run --cluster saving")
+    lines = said(notebook, "a = load()\nn = hide(a)\nm = count(a)", "-o run --no-assign --cluster saving")
 
     notices = notebook.user_ns["run"].notices
     assert [notice.kind for notice in notices] == ["lost change", "assignment"]

@@ -19,7 +19,7 @@ from tests.notebook.magics import test_magics
 from tests.notebook.workflow.everyday_cells import define, execute, in_plain_python, variables_of
 
 shell = test_magics.shell
-FLAGS = ("", "--assign")
+FLAGS = ("--no-assign", "--assign")
 
 SETUP = """
 import csv, heapq, itertools, os, random, re, sqlite3
@@ -97,7 +97,7 @@ def test_the_lines_that_use_the_value_give_the_results_and_prints_of_python(note
 def test_without_assign_the_values_go_to_the_run_and_to_later_cells_only(notebook):
     before = {*notebook.user_ns}
 
-    said = execute(notebook, "roads = nx.path_graph(3)\npid = place(0)\nweak = list(nx.bridges(roads))")
+    said = execute(notebook, "roads = nx.path_graph(3)\npid = place(0)\nweak = list(nx.bridges(roads))", "--no-assign")
 
     run = notebook.user_ns["run"].wait()
     assert "line 4 must run once more" in said
@@ -107,7 +107,7 @@ def test_without_assign_the_values_go_to_the_run_and_to_later_cells_only(noteboo
     for refused in (run.rerun, run.to_python):
         with pytest.raises(WorkflowError, match="the notebook has finished lines"):
             refused()
-    execute(notebook, "count = both(len(weak), len(roads))")
+    execute(notebook, "count = both(len(weak), len(roads))", "--no-assign")
     assert notebook.user_ns["run"]["count"] == [2, 3]
 
 

@@ -45,7 +45,7 @@ def test_a_function_with_hundreds_of_branches_runs_on_the_nodes(notebook):
     assert (run["ys"], len(run.record.steps)) == ([6, 798], 2)
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_function_that_cannot_be_read_runs_in_order(notebook, flags):
     run, said = results_of(notebook, f"{TERMS}\nrows = [2]", "t = total(rows)\nn = len(rows)", flags)
 
@@ -53,7 +53,7 @@ def test_a_function_that_cannot_be_read_runs_in_order(notebook, flags):
     assert "total(), which is nested too deeply" in said
 
 
-@pytest.mark.parametrize("flags", ["", "--assign"])
+@pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 def test_a_line_with_the_connection_of_an_earlier_cell_runs_in_the_notebook(notebook, flags):
     chains = "con.execute('select n from t').fetchall()", "pd.read_sql('select n from t', con).values.tolist()"
 
