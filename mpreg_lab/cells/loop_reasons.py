@@ -71,7 +71,6 @@ class Cause(Enum):
     JOINED = "it is one step with line {}"
     LEFT_OUT = "results that it uses may be left out"
     OPTIONS_OF_STEP = "its options apply to the whole step"
-    CHANGES_ARGUMENT = "a line changes a value in its arguments"
     CALL_OF_CLUSTER = "only the cluster can make the call around it"
     WORK_AROUND = "the call around it has other work. Give the comprehension a line of its own"
 

@@ -204,8 +204,6 @@ def generator_of(origin: str) -> str:
 
 is_known = _fact()
 """The packages that are libraries even if they are installed as editable ones, as the user's own can be."""
-of_estimators = _fact()
-of_numbers = _fact()
 of_tables = _fact()
 returns_views = _fact()
 draws_on_image = _fact()
@@ -304,7 +302,6 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (parses_dates, r"numpy\..*datetime64"),
         (of_generator, r"numpy\.random\.(.*\.)?(?!default_rng)[a-z_]+"),
         (only_draws, r"numpy\.random\..*"),
-        (of_numbers, "numpy"),
         (asks_process, "seterr set_printoptions"),
         (of_tables, r"numpy\..*"),
         (returns_views, r"numpy\.split"),
@@ -349,7 +346,7 @@ LIBRARIES: dict[str, tuple[NameTest | tuple[NameTest, str], ...]] = {
         (opens_named_files, r"scipy\.io(\..*)?"),
     ),
     "sklearn": (
-        *(*_SCIENTIFIC, draws_before_threads, of_estimators, forgets_fits),
+        *(*_SCIENTIFIC, draws_before_threads, forgets_fits),
         (takes_long, "fit(_transform|_predict)? cross_val.* (learning|validation)_curve"),
         (may_take_long, "permutation_importance silhouette_score"),
         (keeps_arguments, r"sklearn\.(metrics|model_selection|inspection|feature_selection)\.[a-z\d_.]+"),

@@ -31,9 +31,6 @@ registers_callback = _names(
 """Methods whose object keeps a function, and calls it later. Nodes report what the callbacks of others change."""
 fits = _names("(partial_)?fit fit_(transform|predict)")
 refits = _names("fit(_transform|_predict|_resample)?")
-clones_model = _names("clone cross_val(idate|_score|_predict) (learning|validation)_curve (Grid|Randomized)SearchCV")
-plain_parameter = _names("(.*__)?(alpha|C|gamma|degree|l1_ratio|learning_rate|(n|max|min)_[a-z_]+)")
-"""Parameters of models that hold no other model and no generator."""
 changes_first_argument = _names(
     """next shuffle heap(push|pop|ify|replace).* insort.* (set|del)attr fill_diagonal copyto put(mask)? place at
     [a-z_]*[a-z]_"""

@@ -13,7 +13,6 @@ from mpreg_lab.cells.reading.objects import Existing
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.workflows.rewriting import statements_of
 from mpreg_lab.cells.workflows.syntax import Source
-from mpreg_lab.cells.workflows.translation import own_steps
 from mpreg_lab.client.cache.outdated import outdated_results
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
@@ -32,22 +31,20 @@ class Mentioned(NamedTuple):
 
     Attributes:
         read: Those that it may read before it assigns them.
-        further_down: Those that it reads before it assigns them too, but that mean its own steps: see `own_steps`.
         uncertain: Those of `read` that a loop or a branch may have assigned before it reads them.
     """
 
     read: set[str]
     assigned: set[str]
     called: set[str]
-    further_down: set[str]
     uncertain: set[str]
 
 
 def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
     """Return the names in the text of a cell. There are none if it is invalid, which its parser reports."""
-    found = Mentioned(set(), set(), set(), set(), set())
+    found = Mentioned(set(), set(), set(), set())
     with suppress(SyntaxError, NotationError, RecursionError, MemoryError):
-        reader = Reader(Existing({}), (), ())
+        reader = Reader(Existing({}), ())
         certain: set[str] = set()
         in_functions: set[str] = set()
         unassigned: set[str] = set()
@@ -62,9 +59,6 @@ def names_of_cell(text: str, variables: Mapping[str, object]) -> Mentioned:
             functions = [node.func for node in ast.walk(statement.node) if isinstance(node, ast.Call)]
             found.called.update(function.id for function in functions if isinstance(function, ast.Name))
         found.read.update(in_functions - certain)
-        if early := (found.read & found.assigned) - found.called:
-            found.further_down.update(early & own_steps(Source(text, variables), variables))
-            found.read.difference_update(found.further_down)
         found.uncertain.update((found.read & found.assigned) - unassigned)
     return found
 

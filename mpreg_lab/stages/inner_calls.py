@@ -85,7 +85,7 @@ class InnerCalls:
         self._judgements, self._printing, self._writing_lines = _judge_calls(cell, namespace)
         self._keep_order_of_prints(cell, namespace)
         self._lifted: list[_Lifted] = []
-        self._generators = () if cell.read_flow is None else seeded_in_notebook(cell.read_flow)
+        self._generators = seeded_in_notebook(cell.flow)
 
     @property
     def made(self) -> InnerSteps:
@@ -208,10 +208,10 @@ class _Judged(NamedTuple):
 
 
 def _judge_calls(cell: Cell, namespace: Mapping[str, object]) -> _Judged:
-    flow = cell.read_flow
+    flow = cell.flow
     lines = [line for line in cell.lines.values() if line.group is not None]
     own = [call for line in lines for whole in line.whole_arguments for call in _own_calls(whole, namespace)]
-    if flow is None or not own or has_own_setup(texts_of(namespace)):
+    if not own or has_own_setup(texts_of(namespace)):
         return _Judged({}, [], set())
     is_seeded = bool(seeded_in_notebook(flow))
     if is_seeded and any(Act.DRAWS in each.effects.acts for each in flow.steps):

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
+from mpreg_lab.cells.workflows.export import with_needs_first
 from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.shared_tables import table_warnings
@@ -45,10 +46,14 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         draws.before(code)
         return eval(code, names)  # noqa: S307 expressions that the caller wrote
 
-    draft = parse(text, variables, has_stages=True)
+    # Exports of 1.x list the steps in any order.
+    ordered = with_needs_first(text, variables)
+    if ordered != text:
+        warnings.warn("a line uses a step that is defined further down. Move that step above it", stacklevel=2)
+    draft = parse(ordered, variables, has_stages=True)
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
     if splitter is None:
-        flow = draft.translation()[1].read_flow
+        flow = draft.translation()[1].flow
         messages = [*draft.doubts, *table_warnings(flow, variables)]
     else:
         messages = splitter.doubts
@@ -83,12 +88,12 @@ def names_needed_by(text: str, namespace: Mapping[str, object]) -> set[str]:
     Raises:
         NotationError: If a line is invalid.
     """
-    draft = parse(text, namespace, has_stages=True)
+    draft = parse(with_needs_first(text, namespace), namespace, has_stages=True)
     operands = [operand for options in _options_in_loops(draft) for _, operand in options]
     return {*draft.free_names, *(name.id for operand in operands for name in free_names(operand))}
 
 
 def _options_in_loops(draft: Draft) -> Iterator[Options]:
-    flow = draft.translation()[1].read_flow
-    for statement in () if flow is None else (*flow.here, *flow.steps):
+    flow = draft.translation()[1].flow
+    for statement in (*flow.here, *flow.steps):
         yield from statement.written.inner_options.values()

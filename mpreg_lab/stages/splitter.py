@@ -98,12 +98,12 @@ class Splitter:
         self._names: set[str] = set(draft.names)
         self._namespace = namespace
         self._inner_calls: InnerCalls | None = None
-        cell, flow = self._cell, self._cell.read_flow
-        verdicts = [] if flow is None else verdicts_of(flow, namespace, cell.groups, cell.lines.values())
+        cell, flow = self._cell, self._cell.flow
+        verdicts = verdicts_of(flow, namespace, cell.groups, cell.lines.values())
         for verdict in verdicts:
             self._verdicts.setdefault(verdict.step, []).append(verdict)
             for options in verdict.statement.written.inner_options.values() if verdict.way == "whole" else ():
-                reason = verdict.why_whole or (flow and flow.rules.reason) or Cause.NO_WORK.value
+                reason = verdict.why_whole or flow.rules.reason or Cause.NO_WORK.value
                 raise self._source.error(options[0][1], options_need_stages(reason))
         divided = tuple(f"line {each.statement.node.lineno}: the items " for each in verdicts if each.way == "stages")
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
@@ -224,12 +224,12 @@ class Splitter:
 
     def _overtaken(self, plans: list[StagePlan], script: Script) -> frozenset[int]:
         """Return the lines whose moved calls would draw out of turn if the notebook made them after all."""
-        flow, drawn_here = self._cell.read_flow, script.outcome.uses.drawn_here
+        flow, drawn_here = self._cell.flow, script.outcome.uses.drawn_here
         found = set()
         for plan in plans:
             statement = plan.verdict.statement
             last_draw = max((drawn_here.get(name, 0) for name in plan.generators), default=0)
-            if flow is None or not plan.generators:
+            if not plan.generators:
                 continue
             groups = self._drawing_later(plan, script).values()
             ordered = [
@@ -322,8 +322,7 @@ class Splitter:
 
     def _check_seeds(self, plan: StagePlan) -> None:
         """Note the generators of a moved loop. Raise StaysWhole if a draw could not be noticed and made up for."""
-        flow, verdict = self._cell.read_flow, plan.verdict
-        assert flow is not None
+        flow, verdict = self._cell.flow, plan.verdict
         plan.generators = seeded_in_notebook(flow)
         if not plan.generators:
             return
@@ -395,8 +394,7 @@ class Splitter:
             return [{}]
         first = stage.statements[0]
         call = with_options(at(first, ast.Call(ast.Name("stage", ast.Load()), [], [])), copied_tree(stage.options))
-        assert self._cell.read_flow is not None
-        kinds: dict[str, Any] = dict.fromkeys(self._cell.read_flow.latest, "step")
+        kinds: dict[str, Any] = dict.fromkeys(self._cell.flow.latest, "step")
         variables = plan.loop.division.variables
         if plan.items is not None:
             kinds |= dict.fromkeys(variables, "value")

@@ -102,7 +102,6 @@ class Effects:
         unmentioned: The other global variables that its functions assign. The cell does not name them.
         changes: The objects that it changes.
         hidden: The objects that it changes, or may change, without showing it.
-        early: The objects that its arguments change in the notebook, before the run.
         passed: The objects that its step receives.
         acts: What it does, also in functions.
         own_acts: What it does outside of functions.
@@ -142,7 +141,6 @@ class Effects:
     deletes: set[str] = field(default_factory=set)
     changes: set[Object] = field(default_factory=set)
     hidden: set[Object] = field(default_factory=set)
-    early: set[Object] = field(default_factory=set)
     passed: set[Object] = field(default_factory=set)
     acts: set[Act] = field(default_factory=set)
     own_acts: set[Act] = field(default_factory=set)
@@ -206,7 +204,6 @@ class Reader:
 
     Args:
         mentioned: All names in the cell. Other variables that functions assign belong to the node.
-        skipped: The positions of calls that the notebook makes itself, in order.
         may_be_cached: Whether a bare call such as `confusion_matrix(truth, guess)` counts as a change of its first
             argument. Caches have the results of the steps that follow from this, and other steps have other keys.
 
@@ -215,15 +212,8 @@ class Reader:
         carries: Why the last statement may depend on its process, or leave something in it. None: it does not.
     """
 
-    def __init__(
-        self,
-        existing: Existing,
-        mentioned: Collection[str],
-        skipped: Collection[object] = (),
-        *,
-        may_be_cached: bool = True,
-    ) -> None:
-        self._existing, self._mentioned, self._skipped = existing, mentioned, skipped
+    def __init__(self, existing: Existing, mentioned: Collection[str], *, may_be_cached: bool = True) -> None:
+        self._existing, self._mentioned = existing, mentioned
         self._may_be_cached = may_be_cached
         self.variables: dict[str, Value] = {}
         self.carries: Reason | None = None
@@ -825,24 +815,7 @@ class Reader:
         prints, outer_call = self._prints, self._own_call
         if not self._calls:
             self._own_call = node
-        if self._calls or position_of(node) not in self._skipped:
-            value = self._evaluate_call(node)
-        else:
-            effects, self._effects = self._effects, Effects()
-            value = self._evaluate_call(node)
-            self._effects, found = effects, self._effects
-            effects.reads |= found.reads
-            effects.defined |= found.defined
-            effects.texts |= found.texts
-            effects.acts |= found.acts
-            effects.drawing |= found.drawing
-            effects.accesses |= found.accesses
-            effects.paths |= found.paths
-            effects.writes_file |= found.writes_file
-            effects.writing |= found.writing
-            effects.outside |= found.outside
-            effects.accesses_by_call |= found.accesses_by_call
-            effects.early |= found.changes | found.early
+        value = self._evaluate_call(node)
         self._own_call = outer_call
         if self._prints > prints and not self._calls:
             self._effects.printing.add(node)

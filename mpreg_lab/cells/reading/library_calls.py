@@ -296,8 +296,6 @@ class LibraryCall:
             traits = [Trait.LOCAL] if has(inputs, Trait.LOCAL) else []
             if name == "iter":
                 traits.append(Trait.ADVANCED)
-            elif self.origin.startswith(("itertools.", "builtins.")):
-                traits.append(Trait.USED_UP)
             return new(Trait.ITERATOR, *traits, parts=yielded)
         return None
 

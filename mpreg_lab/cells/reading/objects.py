@@ -62,7 +62,6 @@ class Trait(IntEnum):
     VIEW = auto()  # Variables of the notebook share it in a way that their copies would not.
     LOG = auto()  # It is a log handler or its stream, so any statement that logs changes it.
     LISTED_FORMULA = auto()  # It is a formula in a container of the notebook.
-    USED_UP = auto()  # It is an iterator such as `zip`, which is usually read once, to its end.
 
 
 class Place(Enum):

@@ -67,7 +67,7 @@ class Evaluated(NamedTuple):
 
 
 def captions(
-    source: Source, namespace: Mapping[str, object], flow: Flow | None, lines: Collection[Evaluated]
+    source: Source, namespace: Mapping[str, object], flow: Flow, lines: Collection[Evaluated]
 ) -> dict[str, CellLine]:
     """Return what each step and fan-out is in the cell."""
     statements = [written.node for written in statements_of(source, namespace)]
@@ -77,7 +77,7 @@ def captions(
         return statements[max(0, bisect_right(starts, _start(node)) - 1)]
 
     joined: dict[ast.stmt, list[ast.stmt]] = {}
-    for group in Groups(flow).ordered if flow is not None else ():
+    for group in Groups(flow).ordered:
         members = list(dict.fromkeys(statement_at(member.node) for member in group))
         if len(members) > 1:
             joined |= dict.fromkeys(members, members)

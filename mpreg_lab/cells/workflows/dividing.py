@@ -34,12 +34,6 @@ _OF_PROCESS = frozenset((Act.PLOTS, Act.RUNS_ALONE))
 _Definition = ast.Import | ast.ImportFrom | ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef
 
 
-def is_in_order(flow: Flow) -> bool:
-    """Whether no statement of a cell runs before one above it, as it does in `b = f(a)` above `a = g()`."""
-    lines = [each.node.lineno for each in sorted((*flow.here, *flow.steps), key=lambda each: each.position)]
-    return lines == sorted(lines)
-
-
 def has_work(node: ast.stmt) -> bool:
     """Whether a statement is more than an import, a definition or a constant."""
     return not isinstance(node, _Definition) and any(True for _ in free_names(node))
@@ -52,7 +46,7 @@ def may_divide(flow: Flow, namespace: Mapping[str, object], *, is_refused: bool)
         is_refused: Whether the cell cannot run otherwise. If it can, these steps must take little time.
     """
     rules = flow.rules
-    if not rules.here or rules.stated or not is_in_order(flow):
+    if not rules.here or rules.stated:
         return False
     if is_refused:
         return not any(flow.calls_async(each) or flow.calls_registered(each) for each in flow.steps)
@@ -145,7 +139,7 @@ class Division:
             if len(self._in_notebook) == known:
                 self.reject(stretch)
             return False
-        if (flow.doubts and not self._with_options) or not flow.steps or not is_in_order(flow):
+        if (flow.doubts and not self._with_options) or not flow.steps:
             self.reject(stretch)
             return False
         others = [each for each in self._statements if each not in stretch]

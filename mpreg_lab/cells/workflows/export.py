@@ -10,17 +10,18 @@ import math
 import re
 import sys
 import unicodedata
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from graphlib import TopologicalSorter
-from itertools import islice
+from itertools import islice, pairwise
 from types import ModuleType
 from typing import Any
 
 import msgspec
 
-from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.errors import WorkflowError
-from mpreg_lab.support.parsing import parse_expression
+from mpreg_lab.support.parsing import parse_expression, parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import (
     EACH,
@@ -144,7 +145,7 @@ class _Notation:
         lines = {self._given.get(name, name): value for name, value in self._values().items()}
         order: Iterable[str] = lines
         if self._fan_outs:  # They are listed after all other steps, even after those that use them.
-            uses = {name: [used for used in _used(line) if used in lines] for name, line in lines.items()}
+            uses = {name: [used for used in _used(parse_expression(lines[name])) if used in lines] for name in lines}
             order = TopologicalSorter(uses).static_order()
         # A line without a name in the text is named after its call.
         unused = self._names - self._used - self._given.keys()
@@ -159,7 +160,7 @@ class _Notation:
         if returns is not None:
             last = [lines[name] if name in returned else self._given.get(name, name) for name in returns]
             text.append(", ".join(last) + "," * (len(last) == len(returned) == 1) or "()")
-        return "\n".join(text) + "\n"
+        return with_needs_first("\n".join(text) + "\n")
 
     def _values(self) -> dict[str, str]:
         """Return the right side of each line, by its left side."""
@@ -240,11 +241,50 @@ def _all_steps(workflow: Workflow) -> dict[StepName, Step]:
     return {step.name: step for step in (*workflow.steps, *(fan_out.step for fan_out in fan_outs))}
 
 
-def _used(line: str) -> Iterator[str]:
-    """Yield the names in a line, except those of functions, which steps can have too."""
-    expression = parse_expression(line)
-    functions = {id(call.func) for call in ast.walk(expression) if isinstance(call, ast.Call)}
-    return (name.id for name in free_names(expression) if id(name) not in functions)
+def with_needs_first(text: str, known: Collection[str] = ()) -> str:
+    """Return a text in which each line follows those whose names it uses. The steps of a workflow can have any order.
+
+    The text itself is returned if it has that order, if its lines need each other, or if it is invalid.
+
+    Args:
+        known: The names that have a value before the first line.
+    """
+    try:
+        statements = parse_module(text).body
+    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        return text
+    counts = Counter(name for each in statements for name in assigned_names(each))
+    lines = [each for each in statements if isinstance(each, ast.Assign | ast.Expr)]
+    makers = {name: each for each in lines for name in assigned_names(each) if counts[name] == 1 and name not in known}
+    needs: dict[ast.stmt, list[ast.stmt]] = {
+        each: [makers[name] for name in _used(each.value) if makers.get(name, each) is not each] for each in lines
+    }
+    done: dict[ast.stmt, None] = {}
+    waiting: set[ast.stmt] = set()
+    todo = statements[::-1]
+    while todo:
+        each = todo.pop()
+        missing = [maker for maker in needs.get(each, ()) if maker not in done]
+        if not missing:
+            done[each] = None
+        elif each in waiting:
+            return text
+        else:
+            waiting.add(each)
+            todo += each, *reversed(missing)
+    if not waiting:
+        return text
+    rows = text.split("\n")
+    starts = {each: min(part.lineno for part in (each, *getattr(each, "decorator_list", ()))) for each in done}
+    if any(above.end_lineno == starts[below] for above, below in pairwise(statements)):
+        return text  # Exports have no semicolons.
+    return "".join(f"{row}\n" for each in done for row in rows[starts[each] - 1 : each.end_lineno])
+
+
+def _used(value: ast.expr) -> list[str]:
+    """Return the names that an expression reads at once, except those of functions, which steps can have too."""
+    functions = {call.func for call in ast.walk(value) if isinstance(call, ast.Call)}
+    return [] if isinstance(value, ast.Lambda) else [name.id for name in free_names(value) if name not in functions]
 
 
 def _values(step: Step) -> list[Any]:

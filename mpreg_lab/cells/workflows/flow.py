@@ -12,30 +12,19 @@ from inspect import iscoroutinefunction
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.reading.effects import Effects, Reader, position_of
+from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
-from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import look_up
-from mpreg_lab.workflow.steps.blocks import is_open_file, parts_in
+from mpreg_lab.workflow.steps.blocks import parts_in
 from mpreg_lab.workflow.steps.wrappers import owner_of
 
-from .refitting import (
-    forgets_fits,
-    is_bare_fit,
-    kept_fit,
-    makes_forgetful,
-    only_fits,
-    parameters_in,
-    parameters_of,
-    takes_learned,
-)
-from .rewriting import Written, call_place, is_definition, is_fan_out_with_work, only_looks_up
+from .rewriting import Written, are_single_assignments, call_place, is_definition, is_fan_out_with_work, only_looks_up
 from .stated_waits import Stated
 from .syntax import Wait
 
@@ -154,8 +143,7 @@ class Rules:
 
     Attributes:
         assigns: Whether its variables become those of the notebook.
-        has_only_steps: Whether it is a cell of steps only. Then only the changes that it shows to later lines count.
-        skipped, may_be_cached: See `Reader`.
+        may_be_cached: See `Reader`.
         unsendable: Returns whether a value of the notebook cannot be sent, given whether it is an argument.
         seeded: The global generators that have a seed before the cell.
         on_nodes: The positions of definitions that cannot run in the notebook.
@@ -164,12 +152,9 @@ class Rules:
         needs: Why statements among these must, by their lines. All passes add to it.
         refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
-        early_calls: In a cell of steps only, the positions of the calls in arguments that need no result.
     """
 
     assigns: bool
-    has_only_steps: bool
-    skipped: Collection[object] = ()
     unsendable: Callable[[object, bool], bool] | None = None
     seeded: tuple[str, ...] = ()
     on_nodes: set[int] = field(default_factory=set)
@@ -179,7 +164,6 @@ class Rules:
     may_be_cached: bool = True
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
-    early_calls: Collection[object] = ()
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
@@ -200,7 +184,8 @@ class Flow:
         latest: The last version of each variable that these assign or change.
         made_here: The statement in the notebook that has last assigned each variable.
         needed: The variables of the notebook that statements and their functions name.
-        unseen: The steps whose results lack a change, with its line. Keeping it would cost parallelism.
+        has_single_assignments: See `are_single_assignments`. If a line can be a call or a block with the same result,
+            this chooses the form whose key caches have.
         doubts: Messages about changes that are not followed.
         doubts_draws: Whether one of them says that random numbers do not follow a seed.
     """
@@ -212,7 +197,7 @@ class Flow:
         self.steps: list[Statement] = []
         self.latest: dict[str, Version] = {}
         self.made_here: dict[str, Statement] = {}
-        self.unseen: dict[str, int] = {}
+        self.has_single_assignments = are_single_assignments(written)
         self.doubts: list[str] = []
         self.doubts_draws = False
         self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
@@ -220,12 +205,13 @@ class Flow:
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
         self._used_by_steps: set[str] = set()
         self._views: list[tuple[Statement, Value]] = []
-        self._told: set[str] = set()
-        self._used_iterators: set[str] = set()
+        self._has_writer = False
+        self._on_nodes: set[str] = set()
+        """The variables that the steps so far or their functions receive."""
         self._hooked: dict[Object, int] = {}
         self._makers: dict[Object, Statement] = {}
         self._existing = Existing(namespace)
-        self._reader = Reader(self._existing, self._last_use, rules.skipped, may_be_cached=rules.may_be_cached)
+        self._reader = Reader(self._existing, self._last_use, may_be_cached=rules.may_be_cached)
         self._values: dict[str, Value] = {}
         """The variables that the cell has assigned before the current statement."""
         follows_removal = False
@@ -235,11 +221,6 @@ class Flow:
             effects = self._reader.read(each.node, is_shown=is_shown, assigns_globals=assigns_globals)
             self._add(Statement(position, each, effects, follows_removal=follows_removal))
             follows_removal |= effects.may_remove_files()
-        self.doubts += [
-            f"line {line} works on a copy of {name!r}, so the run lacks that change. To keep it, remove --no-assign"
-            for name, line in self.unseen.items()
-            if name not in self._used_iterators  # A later cell that wants their remaining items gets a message.
-        ]
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""
@@ -248,7 +229,7 @@ class Flow:
         return any(not (name in self._namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
 
     def calls_async(self, statement: Statement) -> bool:
-        """Whether a statement is the call of an async function. Only as a step of its own is it awaited."""
+        """Whether a statement is the call of an async function. A node awaits it, and the notebook does not."""
         if not isinstance(statement.node, ast.Assign | ast.Expr):
             return False
         call = getattr(*call_place(statement.node))
@@ -300,8 +281,9 @@ class Flow:
                 "not see. Return the value instead"
                 for name in sorted(effects.unmentioned)
             ]
-        self._check_place(statement)
-        self._check_values(statement)
+        sent = self._sent_names(statement)
+        self._check_place(statement, sent)
+        self._check_values(statement, sent)
         self._check_unread(statement)
         self._check_callbacks(statement)
         self._check_logs(statement)
@@ -326,6 +308,8 @@ class Flow:
             stored = statement.shared & union(map(self._before, statement.inputs))
             stored = {each for each in stored if Trait.CONSTANT not in each.traits and each.code is None}
             statement.joined.update(each for each in self.steps if each.shared & stored and _only_stores(each))
+        self._on_nodes |= statement.inputs.keys() | statement.late if sent is None else self._with_globals(sent)
+        self._has_writer |= Act.WRITES_FILE in effects.acts or any(access.writes for access in effects.accesses)
         self.steps.append(statement)
 
     def _reads_data(self, each: Object) -> bool:
@@ -355,6 +339,8 @@ class Flow:
         effects, node = statement.effects, statement.node
         if statement.written.options or statement.position in self.rules.on_nodes:
             return False
+        if self.steps and statement.written.has_value and ast.unparse(node) == "()":
+            return False  # The run returns no results.
         if any(name in self.latest for name in (*effects.reads, *effects.assigns)):
             return False
         if isinstance(node, ast.Import | ast.ImportFrom) or statement.written.is_setup:
@@ -405,12 +391,11 @@ class Flow:
                 f"{self.steps[-1].node.lineno}. To keep the order of plain Python, begin a new cell with the change"
             )
 
-    def _check_place(self, statement: Statement) -> None:
+    def _check_place(self, statement: Statement, sent: set[str] | None) -> None:
         """Keep a statement with the values that cannot be sent to it."""
-        is_free = not self.rules.has_only_steps
         if statement.effects.settings and not statement.written.options:
             self._run_here(statement, "changes a setting")
-        if is_free and Act.NEEDS_FRONTEND in statement.effects.own_acts:
+        if Act.NEEDS_FRONTEND in statement.effects.own_acts:
             self._run_here(statement, "needs the notebook itself", is_alone=True)
         if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
             for name in filter(str.isidentifier, statement.effects.assigns):
@@ -420,15 +405,10 @@ class Flow:
             objects = [each for each in reach(self._before(name)) if each.traits]
             if version is not None and has(objects, Trait.FIGURE):
                 statement.figures.add(version.maker)
-            may_be_generator = has(objects, Trait.ADVANCED) and (is_free or name in statement.changed)
-            if has(objects, Trait.LOCAL) or may_be_generator:
+            if has(objects, Trait.LOCAL) or has(objects, Trait.ADVANCED):
                 if version is not None:
                     self._join(statement, version.maker)
-                elif (
-                    is_free
-                    or self._is_made_by_need(name)
-                    or (has(self._before(name), Trait.FIGURE) and Act.PLOTS in statement.effects.acts)
-                ):
+                elif sent is None or name in sent or self._is_made_by_need(name) or has(objects, Trait.FIGURE):
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node", is_alone=True)
         if Act.PLOTS in statement.effects.acts and Act.OPENS_FIGURE not in statement.effects.acts:
             plots = [each for each in (*self.here, *self.steps) if Act.PLOTS in each.effects.acts]
@@ -442,22 +422,17 @@ class Flow:
         """Whether a variable comes from a line that needs the notebook, as in `connection = engine.connect()`."""
         return name in self.made_here and self.made_here[name].position < self.rules.here
 
-    def _check_values(self, statement: Statement) -> None:
+    def _check_values(self, statement: Statement, sent: set[str] | None) -> None:
         """Run a statement in the notebook if pickle refuses one of its variables, although its class is not known."""
         unsendable = self.rules.unsendable
         if unsendable is None or statement.position < self.rules.here:
             return
-        names, arguments = statement.inputs.keys() | statement.late, statement.inputs.keys()
-        if self.rules.has_only_steps and not statement.is_block:
-            sent = list(_sent_names(statement.node))
-            in_code = _names_of(self._code_in(union(map(self._before, sent))))
-            if (holder := self._holder_of_function(statement, unsendable)) in sent:
-                sent.remove(holder)
-            arguments = dict.fromkeys(sent).keys()
-            names = arguments | in_code
+        names, arguments = statement.inputs.keys() | statement.late, set(statement.inputs)
+        if sent is not None:
+            holder = {self._holder_of_function(statement, unsendable)}
+            arguments = sent - holder
             # A search of large data would slow down each cell.
-            names = {name for name in names if not _is_long(self._namespace.get(name))}
-            names |= {name for name in self._read_on_node(statement) if is_open_file(self._namespace.get(name))}
+            names = {name for name in self._with_globals(sent) - holder if not _is_long(self._namespace.get(name))}
         for name in sorted(names - self._values.keys()):
             if name in self._namespace and unsendable(self._namespace[name], name in arguments):
                 if self._can_run_here(statement):
@@ -466,17 +441,31 @@ class Flow:
                     self.rules.refused.add(statement.node.lineno)
                 return
 
-    def _read_on_node(self, statement: Statement) -> set[str]:
-        """Return the variables that a statement names outside of the calls which the notebook makes for it."""
-        calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
-        early = {part for call in calls if position_of(call) in self.rules.skipped for part in ast.walk(call)}
-        early |= {
-            part
-            for each in ast.walk(statement.node)
-            if isinstance(each, ast.comprehension)
-            for part in ast.walk(each.iter)
-        }
-        return {name.id for name in free_names(statement.node) if name not in early}
+    def _sent_names(self, statement: Statement) -> set[str] | None:
+        """Return the variables that a call needs on its node. None: it may need all that it names.
+
+        In `fit(read(connection))`, the notebook evaluates the argument before the run. That is too early if a step
+        above may write what it reads, so it then runs the whole line, if it can.
+        """
+        node = statement.node
+        call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
+        if statement.is_block or not isinstance(call, ast.Call) or statement.uses_result(call.func):
+            return None
+        if not isinstance(root_of(call.func), ast.Name) or (self._has_writer and self._can_run_here(statement)):
+            return None
+        loops = getattr(vars(node)["value"], "generators", ())
+        sent = {*names_in(call.func)}
+        parts: list[ast.AST] = [*call.args, *(keyword.value for keyword in call.keywords), *loops]
+        for part in parts:
+            if isinstance(part, ast.List | ast.Tuple | ast.Dict):
+                parts += ast.iter_child_nodes(part)
+            elif isinstance(part, ast.Name | ast.Lambda | ast.GeneratorExp) or statement.uses_result(part):
+                sent.update(names_in(part))
+        return sent & statement.inputs.keys()
+
+    def _with_globals(self, names: set[str]) -> set[str]:
+        """Return some variables, and those that the functions in their values name."""
+        return names | _names_of(self._code_in(union(map(self._before, names))))
 
     def _holder_of_function(self, statement: Statement, unsendable: Callable[[object, bool], bool]) -> str:
         """Return `project` for `project.predict(x)`, if only the function can be sent, and not that variable."""
@@ -495,11 +484,10 @@ class Flow:
         return "" if any(unsendable(part.value, True) for part in parts.found) else holder
 
     def _can_run_here(self, statement: Statement) -> bool:
-        """Whether the notebook can run a statement and those above it. Options need a step."""
+        """Whether the notebook can run a statement and those above it. Some calls need a step."""
         if any(each.options for each in self._written[: statement.position + 1]):
             return False
-        steps = (*self.steps, statement) if self.rules.has_only_steps else ()
-        return not any(self.calls_registered(each) or self.calls_async(each) for each in steps)
+        return not any(self.calls_registered(each) or self.calls_async(each) for each in (*self.steps, statement))
 
     def _check_unread(self, statement: Statement) -> None:
         """Run a statement in order if its effects are unknown."""
@@ -537,21 +525,21 @@ class Flow:
         self._hooked |= dict.fromkeys(filter(_is_data, value), statement.node.lineno)
 
     def _check_identities(self, statement: Statement) -> None:
-        """In other cells, the objects that a statement compares count as changed, so that one step has them all."""
+        """Keep a comparison with the objects of a module in the notebook. Other compared objects count as changed."""
         effects = statement.effects
-        if effects.compares_with_module or (effects.compared and self.rules.has_only_steps):
+        if effects.compares_with_module:
             names = [name for name in effects.reads if not effects.compared.isdisjoint(reach(self._before(name)))]
             objects = f"objects of {names[0]!r}" if names else "objects"
             self._needs_originals(statement, f"compares {objects} with `is` in a function")
 
     def _needs_originals(self, statement: Statement, reason: str) -> None:
         """Run a statement in the notebook, or say that it has copies."""
-        if not self.rules.has_only_steps and not any(each.options for each in self._written[: statement.position + 1]):
+        if self._can_run_here(statement):
             self._run_here(statement, reason)
             return
-        remedy = "remove --no-assign" if self.rules.has_only_steps else "run the line in a plain cell"
         self.doubts.append(
-            f"line {statement.node.lineno} {reason}, but its step has copies. For the result of plain Python, {remedy}"
+            f"line {statement.node.lineno} {reason}, but its step has copies. For the result of plain Python, "
+            "run the line in a plain cell"
         )
 
     def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
@@ -582,7 +570,7 @@ class Flow:
             self._run_here(statement, "computes gradients")
         if self.rules.assigns:
             self._keep_aliases(statement)
-        changes = effects.changes if self.rules.has_only_steps else effects.changes | effects.hidden | effects.compared
+        changes = effects.changes | effects.hidden | effects.compared
         unnamed = self._changed_globals(statement, changes, late)
         unnamed = [name for name in unnamed if self.rules.assigns or self._is_in_later_code(name, statement)]
         if effects.compared:
@@ -590,12 +578,9 @@ class Flow:
         seeing = self._seeing(changes, effects.reads.keys() | late, unnamed)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.foreseen.update(seeing)
-        if not self.rules.has_only_steps:
-            statement.changed = seeing
-        elif not self._follow_changes_of_step(statement, seeing):
+        if not seeing or self._are_changed_here(statement, seeing):
             return
-        if not statement.changed:
-            return
+        statement.changed = seeing
         statement.is_block = True
         self._follow_modules(statement, changes)
         for view, viewed in self._views:
@@ -603,10 +588,27 @@ class Flow:
                 self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
         self._read(statement, statement.changed)
         names = [name for name in seeing if name in statement.inputs]
-        if len(names) > 1 or not self.rules.has_only_steps:
-            self._join_sharing(statement, changes, names)
+        self._join_sharing(statement, changes, names)
         for name in names:
             self._join_uncopied(statement, changes, name)
+
+    def _are_changed_here(self, statement: Statement, names: Sequence[str]) -> bool:
+        """Whether the notebook changes some variables itself, before the run, and no step can notice that.
+
+        It reads the iterator of a fan-out. It also evaluates the argument in `fit(queue.pop()) | retries(2)`. Without
+        options or a function of the cluster, such a line is a block, which keeps the order in any case.
+        """
+        sent = self._sent_names(statement)
+        if sent is None or any(name in self.latest for name in names):
+            return False
+        if not (self._on_nodes | self._with_globals(sent)).isdisjoint(names):
+            return False
+        if statement.written.options or self.calls_registered(statement):
+            return True
+        match vars(statement.node)["value"]:
+            case ast.ListComp(generators=[loop]) | ast.DictComp(generators=[loop]):
+                return [ast.unparse(loop.iter)] == names and has(self._before(names[0]), Trait.ITERATOR)
+        return False
 
     def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
         """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""
@@ -698,138 +700,9 @@ class Flow:
             names.update(self._existing.may_hold(changes))
         return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
 
-    # --- changes in a cell of steps only ---
-
-    def _follow_changes_of_step(self, statement: Statement, seeing: list[str]) -> bool:
-        """Keep the changes that later lines can see, and report the others. Return whether there are any to keep."""
-        self._doubt_hidden_changes(statement)
-        self._doubt_early_changes(statement)
-        statement.changed = [name for name in seeing if self._is_used_after(name, statement)]
-        # What cannot be sent has no copies: its lines are one step, or run in the notebook.
-        seeing = [
-            name for name in seeing if name in statement.changed or not has(reach(self._before(name)), Trait.LOCAL)
-        ]
-        results = [name for name in seeing if name in self.latest]
-        iterators = [name for name in results if has(self._before(name), Trait.USED_UP)]
-        self._used_iterators.update(iterators)
-        is_for_run = not statement.changed and not iterators and self._can_keep_for_run(statement, seeing)
-        is_unseen_fit = not is_for_run and self._is_unseen_fit(statement, seeing)
-        if is_for_run or (statement.changed and not is_unseen_fit):
-            statement.changed = [name for name in seeing if name in statement.changed or name in results]
-            for name in results:
-                self.unseen.pop(name, None)  # An earlier fit that no line has seen is overwritten.
-        else:
-            self.unseen |= dict.fromkeys(results, statement.node.lineno)
-        was_used = bool(statement.changed)
-        if is_unseen_fit:
-            for name in results:
-                if kept_fit(self.latest[name].maker.node):
-                    del self.unseen[name]
-                    self.doubts.append(
-                        f"{name!r} keeps its own fit, because later lines fit copies. In plain Python, those lines "
-                        "would change this model too. To get that behavior, remove --no-assign"
-                    )
-            statement.changed = []
-        # Of several fits in assignments, only the last one would stay in plain Python.
-        if not (is_unseen_fit and was_used and not is_bare_fit(statement.node)):
-            self._doubt_copies(statement, [name for name in seeing if name not in (*results, *statement.changed)])
-        return bool(statement.changed)
-
-    def _can_keep_for_run(self, statement: Statement, seeing: Collection[str]) -> bool:
-        """Whether a statement can return the one result that it changes, without ordering lines or items."""
-        if len(seeing) != 1 or self.latest.keys().isdisjoint(seeing) or statement.written.is_fan_out:
-            return False
-        return not (self.calls_registered(statement) or self.calls_async(statement))
-
-    def _doubt_copies(self, statement: Statement, variables: Iterable[str]) -> None:
-        """Name the variables of the notebook of which a statement changes copies."""
-        for name in variables:
-            # A node warns of the copy of a random generator.
-            is_told = name in self._told or is_generator_class(type(self._namespace.get(name)))
-            if has(self._before(name), Trait.ITERATOR) and name not in {
-                *self._read_on_node(statement),
-                *statement.late,
-            }:
-                continue  # The notebook reads it.
-            if isinstance(statement.node, ast.Expr) or not is_told:
-                self._told.add(name)
-                self.doubts.append(
-                    f"line {statement.node.lineno} works on a copy of {name!r}. To change the variable of the "
-                    "notebook, remove --no-assign"
-                )
-
-    def _is_used_after(self, name: str, statement: Statement) -> bool:
-        if self._last_use.get(name, (-1,))[0] > statement.position:
-            return True
-        if name in self.latest and name in self.latest[name].maker.changed:
-            return True  # Its result would have only some of the changes.
-        return self._is_in_later_code(name, statement)
-
-    def _is_unseen_fit(self, statement: Statement, seeing: Collection[str]) -> bool:
-        """Whether a statement only fits models anew, and no later line would notice if it had copies of them."""
-        models = [name for name in seeing if name in statement.effects.reads or name in statement.late]
-        others = [name for name in statement.changed if name not in models]
-        if not all(name in self.latest and takes_learned(self.latest[name].maker.node) for name in others):
-            return False
-        return bool(models) and all(self._is_refitted(name, statement) for name in models)
-
-    def _is_refitted(self, name: str, statement: Statement) -> bool:
-        """Whether a variable is a model that is only fitted anew from here on, so that no line sees this fit."""
-        if name in self.latest:
-            maker = self.latest[name].maker
-            used = maker.inputs.keys() & self._namespace.keys()
-            known = {each: self._namespace[each] for each in used if maker.inputs[each] is None}
-            if maker.changed or not makes_forgetful(maker.node, known):
-                return False
-            parameters = parameters_in(maker.node, known)
-        elif forgets_fits(self._namespace.get(name)):
-            parameters = parameters_of(self._namespace[name])
-        else:
-            return False
-        if name in statement.late or self._is_in_later_code(name, statement):
-            return False
-        nodes = [each.node for each in self._written[statement.position :]]
-        return only_fits(nodes, name, self._namespace, parameters, is_dropped=self._drops_fit(name, statement))
-
-    def _drops_fit(self, name: str, statement: Statement) -> bool:
-        """Whether a statement is such as `r = rate(model.fit(X))`, with a fit on a node that its result lacks."""
-        calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
-        match [call for call in calls if getattr(root_of(call.func), "id", "") == name]:
-            case [fit] if not statement.written.is_fan_out and not self.latest.keys().isdisjoint(names_in(fit)):
-                return self._before(name).isdisjoint(
-                    reach(union(map(self._reader.variable, statement.effects.assigns)))
-                )
-        return False
-
     def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]
         return name in _names_of(self._code_in(union(map(self._before, later))))
-
-    def _doubt_hidden_changes(self, statement: Statement) -> None:
-        effects = statement.effects
-        hidden = {each for each in effects.hidden - effects.changes if Trait.FIGURE not in each.traits}
-        named = effects.reads.keys() | statement.late
-        for name in self._seeing(hidden, named) if effects.called or isinstance(statement.node, ast.Expr) else ():
-            position, user = self._last_use.get(name, (-1, statement.written))
-            if position > statement.position and name in named:
-                statement.foreseen.add(name)
-                self.doubts.append(
-                    f"line {statement.node.lineno} may change {name!r} in a function, which has a copy, so line "
-                    f"{user.node.lineno} does not see the change. Return the changed value, or remove --no-assign"
-                )
-
-    def _doubt_early_changes(self, statement: Statement) -> None:
-        """The notebook evaluates the arguments of all lines before it sends any."""
-        early = {each for each in statement.effects.early if Trait.ITERATOR not in each.traits}
-        earlier = [*self.steps, statement] if statement.written.is_fan_out else self.steps
-        for other in earlier if early else ():
-            if names := self._seeing(early & reach(other.effects.passed), statement.effects.reads):
-                self.doubts.append(
-                    f"line {statement.node.lineno} changes {names[0]!r} in an argument, before the run, so line "
-                    f"{other.node.lineno} may see the change too early. To keep the order of plain Python, remove "
-                    "--no-assign"
-                )
-                return
 
     # --- functions that name variables of the cell ---
 
@@ -900,8 +773,6 @@ class Flow:
     def _is_stale(self, name: str, function: Object, statement: Statement) -> bool:
         """Whether a function would find another value in its own global variables than the cell has."""
         maker, effects = self._makers.get(function), statement.effects
-        if self.rules.has_only_steps and name in self._namespace and callable(self._namespace[name]):
-            return False
         is_target = isinstance(statement.node, ast.Assign) and name in effects.certain
         if name in statement.changed or (name in effects.assigns and not is_target):
             return True
@@ -960,20 +831,6 @@ def _is_data(each: Object) -> bool:
 
 def _names_of(code: Iterable[Object]) -> set[str]:
     return {name for each in code if each.code for name in each.code.names}
-
-
-def _sent_names(node: ast.stmt) -> Iterator[str]:
-    """Yield the variables that a step gets as they are. The notebook evaluates other arguments, as in `f(con.name)`."""
-    call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
-    if not isinstance(call, ast.Call):
-        return
-    items = {name for each in ast.walk(node) if isinstance(each, ast.comprehension) for name in names_in(each.target)}
-    todo: list[ast.AST] = [*ast.walk(call.func), *call.args, *(keyword.value for keyword in call.keywords)]
-    for each in todo:
-        if isinstance(each, ast.List | ast.Tuple | ast.Dict):
-            todo += ast.iter_child_nodes(each)
-        elif isinstance(each, ast.Name) and each.id not in items:
-            yield each.id
 
 
 def _is_long(value: Any) -> bool:

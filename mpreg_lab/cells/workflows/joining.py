@@ -5,22 +5,20 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from graphlib import CycleError, TopologicalSorter
-from itertools import pairwise
 
-from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
 from .flow import Flow, Rules, Statement, Version, flow_of
 from .ordering import order
-from .rewriting import Written, kind_of_option
+from .rewriting import Written, call_place, kind_of_option
 
 
 def linked_flow(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
     """Return the flow of a cell, and join or order the statements that share something other than variables."""
     flow = flow_of(written, namespace, rules)
-    _join_figures(flow.steps, has_only_steps=flow.rules.has_only_steps)
+    _join_figures(flow.steps)
     doubts = len(flow.doubts)
     _join_draws(flow)
     flow.doubts_draws = len(flow.doubts) > doubts
@@ -58,7 +56,7 @@ def _doubt_formatter(flow: Flow) -> None:
         )
 
 
-def _join_figures(statements: Sequence[Statement], *, has_only_steps: bool) -> None:
+def _join_figures(statements: Sequence[Statement]) -> None:
     drawing = {Act.PLOTS}
     if any(Act.PLOTS in each.effects.own_acts for each in statements):
         drawing.add(Act.MAY_PLOT)
@@ -79,7 +77,7 @@ def _join_figures(statements: Sequence[Statement], *, has_only_steps: bool) -> N
             if previous is not None and (is_one or Act.CLOSES_FIGURE not in previous.effects.acts):
                 each.joined.add(previous)
             # All items draw in one figure.
-            is_open = not has_only_steps and Act.PLOTS in acts and Act.CLOSES_FIGURE not in acts
+            is_open = Act.PLOTS in acts and Act.CLOSES_FIGURE not in acts
             each.is_block |= each.written.is_fan_out and (is_open or Act.PLOTS in each.effects.own_acts)
         previous = each
 
@@ -93,11 +91,11 @@ def _join_draws(flow: Flow) -> None:
     ]
     if not open_ended:
         return
-    on_nodes = [each for each in open_ended if not _draws_early(each, flow.rules)]
+    on_nodes = [each for each in open_ended if not _draws_early(each)]
     seeded = flow.rules.seeded
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
         seeded = tuple(GLOBAL_GENERATORS)
-    if not any(Act.SEEDS in each.effects.acts for each in (open_ended if flow.rules.has_only_steps else users)):
+    if not any(Act.SEEDS in each.effects.acts for each in users):
         if any(each.written.options for each in users):  # As one step, the lines would share their options.
             unseeded = [each for each in on_nodes if not _has_own_seed(each)]
             if seeded and unseeded:
@@ -106,21 +104,7 @@ def _join_draws(flow: Flow) -> None:
                     "notebook. Set the seed in this cell, or give the line the option | seed(n)"
                 )
             return
-        for earlier, later in pairwise(users):
-            if Act.SEEDS in earlier.effects.acts and Act.SEEDS not in later.effects.acts:
-                flow.doubts.append(
-                    f"line {later.node.lineno} may draw random numbers, which do not follow the seed that line "
-                    f"{earlier.node.lineno} sets in a function. Set the seed in a line of its own"
-                )
-                return
         if not seeded:
-            return
-        if flow.rules.has_only_steps:
-            flow.doubts += [
-                f"line {each.node.lineno} may draw random numbers, which do not follow the seed of the "
-                "notebook. Set the seed in this cell, or remove --no-assign"
-                for each in on_nodes[:1]
-            ]
             return
     if apart := _kept_apart([each for each in users if Act.SEEDS not in each.effects.own_acts]):
         for each in apart:
@@ -140,13 +124,18 @@ def _join_draws(flow: Flow) -> None:
     first.seeded = tuple(name for name in seeded if not (is_certain and name in first.effects.seeds))
 
 
-def _draws_early(statement: Statement, rules: Rules) -> bool:
+def _draws_early(statement: Statement) -> bool:
     """Whether the notebook makes all draws of a statement, as in `pd.Series(np.random.rand(3))`.
 
     If the line ends up on a node as a whole, that node notices the draw.
     """
     calls = statement.effects.drawing
-    return bool(calls) and not statement.is_block and all(position_of(call) in rules.early_calls for call in calls)
+    if not calls or statement.is_block or not isinstance(statement.node, ast.Assign | ast.Expr):
+        return False
+    top = getattr(*call_place(statement.node))
+    if not isinstance(top, ast.Call) or statement.uses_result(top.func):
+        return False
+    return calls.isdisjoint((top, *ast.walk(top.func))) and not any(map(statement.uses_result, calls))
 
 
 def _kept_apart(statements: Sequence[Statement]) -> list[Statement]:

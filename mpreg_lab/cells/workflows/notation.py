@@ -153,7 +153,6 @@ class Draft:
         self.free_names, self.doubts = frozenset(cell.free_names - {ZIP}), tuple(dict.fromkeys(source.doubts))
         self.undefined = frozenset(cell.undefined)
         self._source, self._cell, self._lines = source, cell, cell.lines
-        self._order = _evaluation_order(source, cell.lines)
 
     def build(
         self,
@@ -168,8 +167,6 @@ class Draft:
         early: EarlyValues | None = None,
     ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
-
-        A fan-out that is used before it is defined is evaluated just before the line that uses it.
 
         Args:
             evaluate: Evaluates expressions in the notebook.
@@ -188,13 +185,13 @@ class Draft:
         evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare, early)
         evaluation.run_first(scope, around, is_dry=is_dry)
         evaluation.order_sets()
-        evaluation.add_all(self._order)
+        evaluation.add_all()
         return evaluation.script()
 
     def results_before(self, line: int) -> list[str]:
         """Return the variables that steps assign, and that plain Python may have assigned before an error in a line."""
         names: list[str] = []
-        for each in () if self._cell.flow is None else self._cell.flow.steps:
+        for each in self._cell.flow.steps:
             node = each.written.loop or each.node
             is_compound = hasattr(node, "body")
             if (node.lineno <= line) if is_compound else ((node.end_lineno or node.lineno) < line):
@@ -206,9 +203,9 @@ class Draft:
         return self._source, self._cell
 
     @property
-    def has_only_steps(self) -> bool:
-        """Whether each line is a step or a fan-out of the notation, and none is other Python."""
-        return self._cell.flow is None or self._cell.only_waits
+    def is_notation(self) -> bool:
+        """See `Cell`."""
+        return self._cell.is_notation
 
     def only_passes(self, name: str, *, is_list: bool) -> bool:
         """See `is_only_passed`."""
@@ -314,7 +311,7 @@ def parse(
 
 def _is_valid(text: str) -> bool:
     try:
-        return parse(text)._cell.flow is None
+        return parse(text).is_notation
     except NotationError:
         return False
 
@@ -326,27 +323,6 @@ if not TYPE_CHECKING:  # Type checkers would accept any name of a module with `_
         if name != "parse_workflow":
             raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
         return resolve_name(f"mpreg_lab:{name}")
-
-
-def _evaluation_order(source: Source, lines: Mapping[StepName, Line]) -> list[Line]:
-    """Return the lines in order, but each fan-out before the lines that use it, as they need to know its length."""
-    order: dict[StepName, Line] = {}
-    fan_outs = [line for line in lines.values() if line.is_group]
-
-    def add(line: Line, users: tuple[StepName, ...]) -> None:
-        if line.name in users:
-            ring = " needs ".join(map(repr, [*users[users.index(line.name) :], line.name]))
-            message = f"fan-outs depend on each other: {ring}. Remove one of these references"
-            raise source.error(line.statement, message, step=line.name)
-        for fan_out in fan_outs:
-            if fan_out.name in (*line.uses.values(), *line.after) and fan_out.name not in order:
-                add(fan_out, (*users, line.name))
-        order[line.name] = line
-
-    for line in lines.values():
-        if line.name not in order:
-            add(line, ())
-    return list(order.values())
 
 
 # --- evaluation ---
@@ -495,8 +471,6 @@ class _Evaluation:
     def run_first(self, scope: dict[str, Any] | None, around: Around, *, is_dry: bool) -> None:
         """Run the statements that belong in the notebook. See `Draft.build`."""
         flow = self._cell.flow
-        if flow is None:
-            return
         if is_dry and flow.rules.here:
             message = f"{flow.rules.reason}, so the lines up to this one would really run. Move them to another cell"
             raise self._source.error(flow.here[flow.rules.here - 1].node, message)
@@ -530,8 +504,9 @@ class _Evaluation:
             name for name in self._outcome.values if isinstance(flow.made_here[name].node, ast.Import | ast.ImportFrom)
         }
         names = names | self._values
-        used = sorted(self._cell.free_names & names.keys())
-        self._described = described_cell(self._source.text, {name: names[name] for name in used})
+        if not self._cell.is_notation or any(line.after for line in self._cell.lines.values()):
+            used = sorted(self._cell.free_names & names.keys())
+            self._described = described_cell(self._source.text, {name: names[name] for name in used})
         self._outcome.views = views_of(flow)
         for view in self._outcome.views:
             view.constants = {name: names[name] for name in view.reads if name in names and name not in flow.latest}
@@ -562,14 +537,14 @@ class _Evaluation:
         found: Any = self._evaluate(_ALL_VARIABLES, self._local(line))
         return dict(found)
 
-    def add_all(self, order: Sequence[Line]) -> None:
-        """Evaluate the lines. Each must follow the fan-outs that it uses.
+    def add_all(self) -> None:
+        """Evaluate the lines.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         done: dict[StepName, _LineSteps] = {}
-        todo = list(reversed(order))
+        todo = list(reversed(self._cell.lines.values()))
         while todo:
             line = todo.pop()
             made = done[line.name] = self._add_line(self._made[line.name])
@@ -838,16 +813,16 @@ class _Evaluation:
         if not place:
             return self._source.error(node, message)
         step = None
-        if (
-            isinstance(exc, NameError)
-            and exc.name in self._made
-            and self._made[StepName(str(exc.name))].line.statement is node
-        ):
-            step = exc.name
+        name = exc.name if isinstance(exc, NameError) and not place.tb_next else None
+        assigned_in = self._outcome.names.get(name or "", 0)
+        if assigned_in == node.lineno:
+            step = name
             message = f"step {step!r} refers to itself: neither the notebook nor a line above assigns {step!r}"
-        elif isinstance(exc, NameError) and exc.name and not place.tb_next:
-            near = self._near(exc.name, [*place.tb_frame.f_globals, *place.tb_frame.f_locals])
-            message = " ".join(filter(None, [f"{message}.", near, _quotes(exc.name, options)])).removesuffix(".")
+        elif assigned_in > node.lineno:
+            message += f". Line {assigned_in} assigns it: move that line above this one"
+        elif name:
+            near = self._near(name, [*place.tb_frame.f_globals, *place.tb_frame.f_locals])
+            message = " ".join(filter(None, [f"{message}.", near, _quotes(name, options)])).removesuffix(".")
         positions = list(place.tb_frame.f_code.co_positions())[place.tb_lasti // 2]
         error = self._source.error_inside(node, positions, message)
         error.step = step

@@ -170,7 +170,7 @@ def _has_key_of_block(statement: Statement, checks: Sequence[Statement], flow: F
     """
     effects = statement.effects
     if Act.WRITES_FILE in effects.acts:
-        if flow.rules.has_only_steps:
+        if flow.has_single_assignments:
             return False
     elif not any(access.writes for access in effects.accesses):
         return False

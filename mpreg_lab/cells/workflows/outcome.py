@@ -34,7 +34,6 @@ class Outcome:
         started_at: The line of each of these first versions.
         results: For other variables, the places to look in order. Those that share objects are parts of one result.
         views: The lines whose variables must be parts of other results.
-        unseen: See `Flow`.
         deleted: The variables that the cell may delete.
         joined_items: The parameters of each list whose items are one step.
         uses: Which statements use which values.
@@ -54,7 +53,6 @@ class Outcome:
     started_at: dict[str, int] = field(default_factory=dict)
     results: dict[str, list[Ref]] = field(default_factory=dict)
     views: list[View] = field(default_factory=list)
-    unseen: dict[str, int] = field(default_factory=dict)
     deleted: set[str] = field(default_factory=set)
     joined_items: dict[str, dict[str, tuple[ParameterValue, ...]]] = field(default_factory=dict)
     uses: Uses = field(default_factory=Uses)

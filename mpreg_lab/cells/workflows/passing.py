@@ -19,7 +19,7 @@ def is_only_passed(cell: Cell, name: str, *, is_list: bool) -> bool:
         is_list: Whether it will be a list of references, over which a fan-out can loop.
     """
     flow = cell.flow
-    if flow is None or flow.rules.here or any(name in all_names(each.node) for each in flow.here):
+    if flow.rules.here or any(name in all_names(each.node) for each in flow.here):
         return False
     if any(name in each.inputs or name in each.late for each in flow.here):
         return False

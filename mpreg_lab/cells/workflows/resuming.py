@@ -61,9 +61,7 @@ def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
     """Whether the notebook can run the statements of some groups. Options and registered functions need a step."""
     if not uses.placed.isdisjoint(groups):
         return False
-    lines = [use.line for use in uses.statements]
-    # In a cell of steps only, a line can use one below it.
-    return lines == sorted(lines) and not any(use.needs_step for use in uses.statements if use.group in groups)
+    return not any(use.needs_step for use in uses.statements if use.group in groups)
 
 
 def rest_of(text: str, uses: Uses, progress: Progress) -> Rest | None:

@@ -6,7 +6,6 @@ import ast
 import builtins
 import math
 import re
-from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -303,11 +302,31 @@ def only_looks_up(statement: ast.Assign) -> bool:
     return all(isinstance(each, ast.Subscript | ast.Attribute | ast.Call) for each in values)
 
 
-# --- lines in any order ---
+# --- steps that are named like functions ---
+
+
+def are_single_assignments(statements: Sequence[Written]) -> bool:
+    """Whether each statement is an expression or assigns new names, as the lines of `to_notation` do."""
+    for each in statements:
+        match each.node:
+            case ast.Expr():
+                pass
+            case ast.Assign([target]) if has_only_names(target):
+                pass
+            case _:
+                return False
+    names = [name for each in statements for name in assigned_names(each.node) if name != "_"]
+    return len(names) == len(set(names))
 
 
 def note_functions(statements: Sequence[Written], namespace: Mapping[str, object]) -> None:
-    """Find the calls that mean a function although a step has its name, as after `clean = clean(raw)`."""
+    """Find the calls that mean a function although a step has its name, as in `clean = clean(raw)`.
+
+    Below that line, the name means the result, as in Python. Functions of the cluster are not variables, however, so
+    `train = split(rows)` does not hide one from `model = train(train)` if the cluster also provides `split`.
+    """
+    if not are_single_assignments(statements):
+        return
     results: set[str] = set()
     assigned = {name for each in statements for name in assigned_names(each.node)}
     for each in statements:
@@ -318,50 +337,8 @@ def note_functions(statements: Sequence[Written], namespace: Mapping[str, object
         each.functions = each.by_name - values
         starts = set(map(root_of, calls))
         roots = {name.id for name in free_names(each.node) if name in starts}
-        # Otherwise, the text uses registered functions, whose names are not known here.
         if all(name in namespace or name in results or hasattr(builtins, name) for name in roots):
-            for name in assigned_names(each.node):
-                known = namespace.get(name, getattr(builtins, name, None))
-                if not callable(known) or getattr(known, "__qualname__", "") != name:
-                    results.add(name)
-
-
-def in_order(statements: Sequence[Written], defined: Collection[str]) -> tuple[list[Written], dict[str, int]] | None:
-    """Move each line before the first one that uses its name. None if lines need each other.
-
-    Args:
-        defined: The names that have a value before the cell, so that their lines stay.
-
-    Returns:
-        The statements, and the line that uses each name too early.
-    """
-    counts = Counter(name for each in statements for name in assigned_names(each.node))
-    simple = [each for each in statements if isinstance(each.node, ast.Assign | ast.Expr)]
-    makers = {name: each for each in simple for name in assigned_names(each.node) if counts[name] == 1}
-    needs = {}
-    for each in simple:
-        if not isinstance(getattr(each.node, "value", None), ast.Lambda):
-            names = [name.id for name in free_names(each.node) if name.id not in each.functions]
-            needs[each] = [name for name in names if makers.get(name, each) is not each and name not in defined]
-    for each in statements:
-        awaited = [name.id for name in each.after.names] if each.after else []
-        needs.setdefault(each, []).extend(name for name in awaited if makers.get(name, each) is not each)
-    done: dict[Written, None] = {}
-    early: dict[str, int] = {}
-    waiting: set[Written] = set()
-    todo = list(reversed(statements))
-    while todo:
-        each = todo.pop()
-        missing = [name for name in needs.get(each, ()) if makers[name] not in done]
-        if not missing:
-            done[each] = None
-        elif each in waiting:
-            return None
-        else:
-            waiting.add(each)
-            early |= dict.fromkeys(missing, each.node.lineno)
-            todo += each, *(makers[name] for name in reversed(missing))
-    return list(done), early
+            results.update(assigned_names(each.node))
 
 
 # --- work that is only collected ---

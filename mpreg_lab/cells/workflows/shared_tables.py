@@ -16,10 +16,10 @@ class SharedTable(str):
     __slots__ = ()
 
 
-def table_warnings(flow: Flow | None, namespace: Mapping[str, object]) -> Iterator[SharedTable]:
+def table_warnings(flow: Flow, namespace: Mapping[str, object]) -> Iterator[SharedTable]:
     """Yield a warning for each such loop."""
-    suspects = [] if flow is None else [each for each in flow.steps if _has_parallel_items(each) and _writes(each)]
-    if flow is None or not suspects:
+    suspects = [each for each in flow.steps if _has_parallel_items(each) and _writes(each)]
+    if not suspects:
         return
     from mpreg_lab.cells.reading.tables import TableReader  # Few cells need it.
 

@@ -6,7 +6,7 @@ import ast
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names
+from mpreg_lab.cells.reading.scopes import Definition, assigned_names
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.workflow.plan import did_you_mean
 
@@ -80,22 +80,8 @@ def _names(source: Source, call: ast.Call, assigned: Mapping[str, None]) -> list
     return names
 
 
-def refuse_circles(source: Source, statements: Sequence[ast.stmt], stated: Sequence[Stated]) -> None:
-    """Refuse a name in `after` whose line needs the waiting one. Call it for statements that cannot be sorted."""
-    # `graphlib` reports only one cycle, which need not pass an `after`. Others can be valid: `a = f(b); b = g(a)`.
-    makers = {name: statement for statement in statements for name in assigned_names(statement)}
-    awaited = {node: [name for each in stated if each.covers(node) for name in each.names] for node in statements}
-    for statement in statements:
-        for name in awaited[statement]:
-            needed = [makers[name.id]]
-            for node in needed:
-                needed += {makers.get(each.id, node) for each in (*free_names(node), *awaited[node])} - {*needed}
-            if statement in needed:
-                raise source.error(name, f"this line cannot wait for {name.id!r}, which needs it. Remove the circle")
-
-
 def refuse_later_names(source: Source, statements: Sequence[ast.stmt], stated: Sequence[Stated]) -> None:
-    """Refuse a name in `after` that no earlier statement assigns, although they are sorted by what they need."""
+    """Refuse a name in `after` that no earlier statement assigns."""
     assigned: set[str] = set()
     for statement in statements if stated else ():
         for name in (name for each in stated if each.covers(statement) for name in each.names):

@@ -62,14 +62,6 @@ class Statements:
         self._targets: Mapping[str, StepName] = {}
         self._taken: Collection[str] = self.assigned
 
-    def read_all(self, statements: list[ast.stmt]) -> None:
-        """Read a text in which each name means the one step that has it."""
-        targets = [target for each in statements if isinstance(each, ast.Assign) for target in each.targets]
-        self._named = {name.id for target in targets for name in _stored(target)}
-        for statement in statements:
-            self._read(statement, is_last=statement is statements[-1])
-        self._find_kinds()
-
     def read_one(
         self,
         statement: ast.stmt,
@@ -79,7 +71,7 @@ class Statements:
         *,
         is_last: bool,
     ) -> None:
-        """Read one statement of a text whose names have versions.
+        """Read a statement.
 
         Args:
             seen: The kinds of the names that mean steps in its value.
@@ -140,7 +132,7 @@ class Statements:
 
     def _unpack(self, statement: ast.stmt, target: ast.expr, value: ast.expr) -> None:
         """Add a step for the value, and one for each name, in which Python unpacks it."""
-        names = [name for name in _stored(target) if name.id != "_" or "_" in self._targets]
+        names = list({name.id: name for name in _stored(target)}.values())
         for used in free_names(value):
             is_function = any(isinstance(call, ast.Call) and call.func is used for call in ast.walk(value))
             if not is_function and used.id in {name.id for name in names}:

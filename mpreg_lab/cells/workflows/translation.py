@@ -48,10 +48,8 @@ from .ordering import lists_late, too_early, waits_of
 from .outcome import Outcome
 from .rewriting import (
     Options,
-    Written,
     call_place,
     has_work,
-    in_order,
     is_too_long,
     kind_of_option,
     note_functions,
@@ -59,7 +57,7 @@ from .rewriting import (
     with_calls_apart,
     with_options,
 )
-from .stated_waits import refuse_circles, refuse_later_names, without_after
+from .stated_waits import refuse_later_names
 from .statements import Statements, free_name, is_call
 from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, Wait, are_strings
 from .uses import uses_of
@@ -77,14 +75,13 @@ class Cell:
         undefined: Those that blocks use and the notebook does not have.
         first: The statements that run in the notebook, with their code.
         helpers: Make the values of the names that the translation has added, from the variables of the notebook.
-        flow: None if the text is all notation.
-        only_waits: Whether it has a flow only because some of its steps wait for others.
-        read_flow: The flow of any text, unless its lines need each other.
+        is_notation: Whether each statement is a line of the notation, so that the steps can be written as text again.
         groups: The statements for each value of `Line.group`.
         with_whole: Returns the cell whose later lines use the `whole` of a fan-out. The lines up to it are the same.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, flow: Flow) -> None:
+        self.flow = flow
         self.lines: dict[StepName, Line] = {}
         self.returned: Line | None = None
         self.free_names: set[str] = set()
@@ -92,9 +89,7 @@ class Cell:
         self.first: list[tuple[Statement, CodeType]] = []
         self.helpers: dict[str, Callable[[Scope], object]] = {}
         self.outcome = Outcome()
-        self.flow: Flow | None = None
-        self.only_waits = False
-        self.read_flow: Flow | None = None
+        self.is_notation = False
         self.groups: list[list[Statement]] = []
         self.with_whole: Callable[..., Cell] | None = None
 
@@ -111,8 +106,6 @@ def translate(
 ) -> Cell:
     """Return the lines of a text. See `parse` for the arguments.
 
-    This is the only place that decides whether it is a cell of steps only. All later passes find that in `Rules`.
-
     Raises:
         NotationError: If it misuses the notation.
         SyntaxError: If it is not valid Python.
@@ -121,152 +114,34 @@ def translate(
     if ignores_options:
         written = [dataclasses.replace(each, options=[], inner_options={}) for each in written]
     stated = [each.after for each in written if each.after]
-    if stated and in_order(written, namespace) is None:
-        refuse_circles(source, [each.node for each in written], stated)
     for options in () if source.has_stages else (line for each in written for line in each.inner_options.values()):
         message = (
             "options belong to a step, and this line is only a part of one. Loops get stages only under "
             "%%mpreg_workflow and in parse_workflow. Here, write [function(x) | ... for x in xs]"
         )
         raise source.error(options[0][1], message)
-    cell = None if stays else _as_notation(source, namespace, written)
-    if cell is None:
-        ordered = None
-    elif (ordered := in_order(written, ())) is None and in_order(written, namespace) is None:
-        return cell  # Its validation names the cycle.
-    has_only_steps = cell is not None and ordered is not None and not assigns and cell.lines.keys() >= {*earlier}
-    rules = Rules(assigns, has_only_steps, unsendable=unsendable, seeded=source.seeded, stated=stated)
-    rules.may_be_cached = source.may_be_cached
-    if cell is not None and has_only_steps:
-        rules.early_calls = {position_of(call) for line in cell.lines.values() for call in line.local_calls}
-    if stays:
-        rules = dataclasses.replace(rules, here=len(written), reason=stays)
-    if not has_only_steps:
-        ordered = in_order(written, {*namespace, *vars(builtins)})
-    written, early = ordered or (written, {})
     refuse_later_names(source, [each.node for each in written], stated)
-    doubts = [
-        f"line {line}: {name!r} is the step further down, and not the variable of the notebook"
-        for name, line in early.items()
-        if name in namespace and name not in earlier and not callable(namespace[name])
-    ]
-    if cell is not None and has_only_steps and _keep_notation(cell, source, namespace, written, doubts, rules):
-        return cell
-    if cell is None and not stays:
-        written = list(with_calls_apart(written, namespace))
-    flow = linked_flow(written, namespace, rules) if stays else flow_with_fan_outs(source, written, namespace, rules)
+    rules = Rules(assigns, unsendable, source.seeded, stated=stated, may_be_cached=source.may_be_cached)
+    if stays:
+        flow = linked_flow(written, namespace, dataclasses.replace(rules, here=len(written), reason=stays))
+    else:
+        note_functions(written, namespace)
+        flow = flow_with_fan_outs(source, list(with_calls_apart(written, namespace)), namespace, rules)
     keep_unsendable_calls(flow, namespace)
     while True:
-        source.doubts[:] = doubts + flow.doubts
+        source.doubts[:] = flow.doubts
         try:
             # A copy, because statements of the cell can assign variables before `with_whole` is called.
-            translated = _translated(source, dict(namespace), flow, earlier)
-            break
+            return _translated(source, dict(namespace), flow, earlier)
         except NotationError as error:
             if not keep_needed_items(flow, error.line):
                 raise
-    translated.only_waits = cell is not None and cell.only_waits
-    return translated
-
-
-def _keep_notation(
-    cell: Cell, source: Source, namespace: Scope, written: Sequence[Written], doubts: list[str], rules: Rules
-) -> bool:
-    """Complete a cell of steps only, unless its lines must be joined or ordered. Return whether it can stay."""
-    flow = linked_flow(written, namespace, dataclasses.replace(rules, skipped=rules.early_calls, on_nodes=set()))
-    if not _must_stay_notation(flow):
-        if _needs_repair(flow):
-            return False
-        without_options = [each for each in flow.steps if not (each.written.options or flow.calls_registered(each))]
-        if any(_is_too_long(each, source, namespace) for each in without_options):
-            return False
-        cell.only_waits = any(each.waits or any(too_early(each, [each.node])) for each in flow.steps)
-        if cell.only_waits:
-            return False
-    source.doubts += doubts + flow.doubts
-    cell.outcome.unseen = flow.unseen
-    cell.read_flow, cell.groups = flow, [[statement] for statement in flow.steps]
-    groups = {statement: number for number, statement in enumerate(flow.steps)}
-    steps = {version: version.name for statement in flow.steps for version in statement.outputs.values()}
-    cell.outcome.uses = uses_of(flow, namespace, groups, steps)
-    numbers = {(statement.node.lineno, statement.node.col_offset): number for statement, number in groups.items()}
-    for line in cell.lines.values():
-        line.group = numbers.get((line.statement.lineno, line.statement.col_offset))
-    if any(each.waits for each in flow.steps):
-        ends = {each: [name for name, line in cell.lines.items() if line.group == groups[each]] for each in flow.steps}
-        for each, names in ends.items():
-            for name in names:
-                cell.lines[name].after, cell.lines[name].waits = waits_of([each], ends.__getitem__)
-    return True
 
 
 def _translated(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str], *wholes: StepName) -> Cell:
     cell = _Translation(source, namespace, flow, earlier, wholes).cell
     cell.with_whole = partial(_translated, source, namespace, flow, earlier, *wholes)
     return cell
-
-
-def own_steps(source: Source, namespace: Scope) -> set[str]:
-    """Return the names that mean a step of a text in all its lines. None do unless it is all single assignments."""
-    written = statements_of(source, namespace)
-    cell = _as_notation(source, namespace, written)
-    if cell is None:
-        return set()
-    if in_order(written, ()) is None or any(name in line.uses.values() for name, line in cell.lines.items()):
-        return set()  # As `rows = sorted(rows)`, in one line or several, it continues from an older value.
-    return set(cell.lines)
-
-
-def _as_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell | None:
-    """Read a text of single assignments, whose order does not matter. None: it has other statements."""
-    try:
-        cell = _read_notation(source, namespace, written)
-    except (NotationError, PlainPython, SyntaxError):
-        return None
-    note_functions(written, namespace)
-    return cell
-
-
-def _read_notation(source: Source, namespace: Scope, written: Sequence[Written]) -> Cell:
-    cell, read = Cell(), Statements(source, namespace)
-    read.read_all([node for node, _ in without_after(source, source.tree().body, namespace)])
-    for name, assigned in read.assigned.items():
-        cell.lines[name] = line = Line(source, read.kinds, cell.free_names).read(name, assigned, read.kinds[name])
-        line.always_runs = line.function in ("print", "display")
-        if name.isidentifier():
-            cell.outcome.names[name] = line.statement.lineno
-            cell.outcome.results[name] = [Ref(name)]
-    if read.last is not None:
-        cell.returned = Line(source, read.kinds, cell.free_names).read_returned(read.last, read.returned)
-    if written and written[-1].has_value:
-        cell.outcome.has_value = True
-        cell.outcome.last = Ref(next(reversed(cell.lines), ""))
-    return cell
-
-
-def _must_stay_notation(flow: Flow) -> bool:
-    """Whether a line that Python cannot run would be joined with others."""
-    joined = {other for each in flow.steps if each.is_block or each.joined for other in (each, *each.joined)}
-    for each in flow.steps:
-        if each in joined and (flow.calls_registered(each) or flow.calls_async(each)):
-            kind = "an async" if flow.calls_async(each) else "a registered"
-            if any(other.changed or other.is_block or Act.PLOTS in other.effects.acts for other in joined):
-                flow.doubts.append(
-                    f"line {each.node.lineno} calls {kind} function, so it works on copies, and other lines do "
-                    "not see what it changes"
-                )
-            return True
-    return False
-
-
-def _needs_repair(flow: Flow) -> bool:
-    """Whether a text of single assignments would differ from Python if each line were a step of its own."""
-    if any(each.is_block or each.joined for each in flow.steps):
-        return True
-    if flow.rules.here or any(each.effects.settings for each in flow.here):
-        return True
-    others = [each for each in flow.steps if not flow.calls_registered(each) and not flow.calls_async(each)]
-    return any(_is_misread(each, flow) for each in others)
 
 
 def _is_too_long(statement: Statement, source: Source, namespace: Scope) -> bool:
@@ -293,7 +168,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
     if any(catalog.of_streams(ast.unparse(each)) for each in of_modules):
         return True  # It means the stream of its step. That of the notebook cannot be sent.
     prints_twice = isinstance(node, ast.Expr) and Act.PRINTS in effects.own_acts and len(effects.printing) > 1
-    if prints_twice and not (flow.rules.has_only_steps and effects.called):
+    if prints_twice and not (flow.has_single_assignments and effects.called):
         # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
         return True
 
@@ -321,9 +196,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         return False
 
     top = getattr(*call_place(node))
-    # A step reports a result that cannot be sent, where a block would succeed with a placeholder.
-    is_result = flow.rules.has_only_steps and isinstance(node, ast.Assign) and bool(effects.called)
-    if top in effects.local and not is_result:
+    if top in effects.local:
         return True
     return any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
 
@@ -382,19 +255,18 @@ class _Translation:
             for version in each.inputs.values()
             if version and self._groups.of(version.maker) is not self._groups.of(each) and _is_straight(each.node)
         }
-        self.cell = Cell()
-        self.cell.flow = self.cell.read_flow = flow
+        self.cell = Cell(flow)
         self.cell.groups = self._groups.ordered
         outcome = self.cell.outcome
-        outcome.unseen = flow.unseen
         outcome.has_value = self._last is not None and self._last.written.has_value
+        named: set[str] = set()
         for each in sorted([*flow.here, *flow.steps], key=lambda each: each.position):
             names = filter(str.isidentifier, [*each.effects.assigns, *each.changed])
             outcome.names |= dict.fromkeys(names, each.node.lineno)
             outcome.deleted |= each.effects.deletes
             of_cell = each.late if each.is_here else ()
             needed = {*each.effects.reads, *each.inputs, *of_cell} - {*filter(each.inputs.get, each.inputs)}
-            self.cell.free_names |= needed - (flow.latest.keys() & of_cell)
+            named |= needed - (flow.latest.keys() & of_cell)
         self._add_first()
         for number, group in enumerate(self._groups.ordered):
             self._add_group(group, number)
@@ -402,6 +274,9 @@ class _Translation:
                 self._kinds[name] = "step"
         numbers = {each: number for number, group in enumerate(self._groups.ordered) for each in group}
         outcome.uses = uses_of(flow, namespace, numbers, self._steps)
+        self.cell.is_notation = flow.has_single_assignments and not flow.here and not self.cell.helpers
+        if not self.cell.is_notation:  # Lines note their own names, and find their functions on the cluster.
+            self.cell.free_names |= named
         self.cell.free_names -= {*flow.made_here, *self.cell.helpers, ITEMS}
 
     def _add_first(self) -> None:
@@ -541,10 +416,18 @@ class _Translation:
         )
         if is_early and (is_ordered or statement.written.loop is not None):
             return True
-        # Steps for the arguments would print in any order, and the notebook before all steps.
-        return (
-            not self._flow.rules.has_only_steps and len(calls) > 1 and Act.PRINTS in statement.effects.acts and is_early
-        )
+        if not is_early or len(calls) < 2 or Act.PRINTS not in acts:
+            return False
+        return not self._flow.has_single_assignments or self._prints_too_early(statement, top)
+
+    def _prints_too_early(self, statement: Statement, top: ast.expr) -> bool:
+        """Whether the notebook would print for an argument before a step does that precedes it in Python."""
+        inner = statement.effects.printing - {top}
+        early = [call for call in inner if not statement.uses_result(call)]
+        if not early:
+            return False
+        above = (each for each in self._flow.steps if each.position < statement.position)
+        return len(early) < len(inner) or any(Act.PRINTS in each.effects.acts for each in above)
 
     def _try_line(self, statement: Statement, node: ast.Assign | ast.Expr) -> bool:
         owner, place = call_place(node)
@@ -628,8 +511,7 @@ class _Translation:
             for name, version in each.inputs.items():
                 inputs.update((name, outside) for outside in self._groups.outside(version, group))
             # A call without a name is a step of the notation, so it keeps its name and its result.
-            is_step = len(group) == 1 or self._flow.rules.has_only_steps
-            if isinstance(each.node, ast.Expr) and (is_step or (each is self._last and each.written.has_value)):
+            if isinstance(each.node, ast.Expr) and (len(group) == 1 or (each is self._last and each.written.has_value)):
                 key = f"<value {len(values)}>"
                 values[key] = each
                 body.append(assignment(key, each.node.value))
@@ -732,8 +614,22 @@ class _Translation:
             for part in ast.walk(mention):
                 ast.copy_location(part, body[0])
             body = [at(body[0], ast.Expr(mention)), *body]
-        block = _Block(title, self._compiled(body, "workflow"), outputs, definitions, functions)
+        code = self._compiled(self._with_awaits(body, group), "workflow")
+        block = _Block(title, code, outputs, definitions, functions)
         return ast.Call(load(SENT_FUNCTION), [self._helper(block.function)], keywords)
+
+    def _with_awaits(self, body: list[ast.stmt], group: Sequence[Statement]) -> list[ast.stmt]:
+        """Return the body of a block in which the call of an async function gives its result, as its step would."""
+        lines = [each.node for each in group if self._flow.calls_async(each)]
+        awaited = {position_of(getattr(*call_place(node))) for node in lines if isinstance(node, ast.Assign | ast.Expr)}
+        calls = [each for node in body for each in ast.walk(node) if isinstance(each, ast.Call)] if awaited else []
+        run = ast.Attribute(ast.Call(load("__import__"), [ast.Constant("asyncio")], []), "run", ast.Load())
+        replaced: dict[ast.AST, ast.AST] = {
+            call: at(call, ast.Call(copied_tree(run), [copied_tree(call)], []))
+            for call in calls
+            if position_of(call) in awaited
+        }
+        return copied_tree(body, replaced) if replaced else body
 
     def _is_definition(self, name: str) -> bool:
         """Whether a name is a module, or a function or class of the cell. These travel with the code of a block."""

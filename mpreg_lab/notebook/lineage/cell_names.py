@@ -52,7 +52,6 @@ class BuiltCell:
 
     Attributes:
         history: The runs of its cluster. None: it has no steps.
-        out_of_order: Its steps that it uses above their lines. The next time, they still mean its own steps.
         execution: What the other cells know of its first run.
         doubts: The warnings that were shown while its magic ran. They become notices of its runs.
         outdated: The warnings about its outdated inputs, which become notices too.
@@ -66,7 +65,6 @@ class BuiltCell:
     outcome: Outcome
     assigns: bool
     history: weakref.ref[Runs] | None
-    out_of_order: Collection[str]
     execution: Execution
     doubts: list[str]
     outdated: list[str]
@@ -377,7 +375,7 @@ class CellNames:
         assigned = mentioned.assigned
         for name in sorted(mentioned.read):
             source = self._source_of(name)
-            if source is None or (name in assigned and name in source.cell.out_of_order):
+            if source is None:
                 continue
             if name in mentioned.uncertain and name in source.cell.uncertain:
                 continue
@@ -391,11 +389,6 @@ class CellNames:
                 said = f"{name!r} is the old variable of the notebook. For the value of the earlier cell"
                 terminal.warn(f"{said}, {self._remedy(name, source)}")
         return found
-
-    def hidden_results(self, mentioned: Mentioned) -> list[str]:
-        """Return the names that mean steps further down, where plain Python would use the results of earlier cells."""
-        sources = {name: self._source_of(name) for name in sorted(mentioned.further_down - self._variables.keys())}
-        return [name for name, source in sources.items() if source and name not in source.cell.out_of_order]
 
     def origins(self, names: Iterable[str], earlier: Collection[str]) -> dict[str, Execution]:
         """Return the executions from which some names have their values.
@@ -433,11 +426,6 @@ class CellNames:
             cause = line(f"{type(error).__name__}: {error}", 300)
             raise MagicError(f"{name!r} is a step of an earlier cell, but has no result. {cause}") from None
         used.add(run, step)
-        if number := outcome.unseen.get(name):
-            terminal.warn(
-                f"{name!r} does not have the change in line {number} of its cell. To keep that change, remove "
-                "--no-assign from that cell"
-            )
         if stand_in is not None:
             return {name: stand_in}
         alone = Outcome(names=outcome.names, results={name: outcome.results[name]})

@@ -76,7 +76,7 @@ def build(read: ReadCell) -> BuiltWorkflow:
         script = evaluator.script()
     evaluation_s = runtime.monotonic() - begun_s
 
-    if read.flow is not None and read.flow.rules.here:
+    if read.flow.rules.here:
         cell.parts.add_values(script.outcome.values)
     split, workflow = _with_stages(read, script)
     cluster = _choose_cluster(read, workflow, script.outcome)
@@ -183,7 +183,7 @@ def _with_stages(read: ReadCell, script: Script) -> tuple[SplitCell, Workflow]:
         {},
         _identities_of(cell.text, options.name, outcome.names or staged[1]),
         tuple(dict.fromkeys(ref.step for ref in last)),
-        shows_results=read.draft.has_only_steps and not assigns and not _READS_KEYS.search(cell.text),
+        shows_results=read.draft.is_notation and not assigns and not _READS_KEYS.search(cell.text),
         collected=tuple(dict.fromkeys(outcome.uses.collected)),
     )
     return split, _workflow_of(cell, staged, described)

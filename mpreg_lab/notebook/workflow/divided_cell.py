@@ -47,10 +47,9 @@ def read_or_divide(cell: WorkflowCell) -> ReadCell | DividedCell | None:
         if (divided := _divided_around_options(cell)) is None:
             raise
         return divided
-    flow = None if read is None else read.draft.translation()[1].read_flow
-    if read is None or flow is None:
-        return read
-    return (_divided_around_options(cell) if flow.rules.refused else _divided(read, set())) or read
+    if read is None:
+        return None
+    return (_divided_around_options(cell) if read.flow.rules.refused else _divided(read, set())) or read
 
 
 def _divided_around_options(cell: WorkflowCell) -> DividedCell | None:
@@ -68,7 +67,7 @@ def _divided_around_options(cell: WorkflowCell) -> DividedCell | None:
 
 def _divided(read: ReadCell, with_options: set[int]) -> DividedCell | None:
     flow = read.flow
-    if flow is None or not flow.rules.here:
+    if not flow.rules.here:
         return None
     namespace = {**read.cell.variables, **read.earlier}
     if not may_divide(flow, namespace, is_refused=bool(with_options)):
@@ -77,7 +76,6 @@ def _divided(read: ReadCell, with_options: set[int]) -> DividedCell | None:
         whole = with_all_lines_here(read, flow.rules.reason)
     except NotationError:  # The notebook cannot run the lines below.
         return None
-    assert whole.flow is not None
     judge = Judge(namespace, is_seeded=bool(flow.rules.seeded), is_cached=flow.rules.may_be_cached)
     judgements = {each: judge.read(each.node) for each in whole.flow.here}
     division = Division(
@@ -162,10 +160,9 @@ class DividedCell:
                 steps = read_quietly(self._part(stretch[-1].position + 1))
             except NotationError:  # The notebook reports it, after the lines above it have run.
                 steps = None
-            flow = None if steps is None else steps.flow or steps.draft.translation()[1].read_flow
-            if steps is None or flow is None or self._loses_order_of_set(steps):
+            if steps is None or self._loses_order_of_set(steps):
                 self._division.reject(stretch)
-            elif self._division.accepts(stretch, flow, self._variables):
+            elif self._division.accepts(stretch, steps.flow, self._variables):
                 return stretch, steps
         return [], None
 
@@ -242,8 +239,7 @@ class DividedCell:
     @contextmanager
     def _passing_on_changes(self, steps: ReadCell) -> Iterator[None]:
         """Give the notebook the objects that steps have changed, as if it had run `table["x"] = rate(table)` itself."""
-        flow = steps.draft.translation()[1].read_flow
-        assert flow is not None
+        flow = steps.flow
         changed = {name for each in flow.steps for name in each.changed}
         changed -= {name for each in (*flow.here, *flow.steps) for name in each.effects.assigns}
         notebook, own = self._cell.variables, self._variables

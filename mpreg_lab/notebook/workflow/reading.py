@@ -132,8 +132,8 @@ class ReadCell(NamedTuple):
     used: UsedResults
 
     @property
-    def flow(self) -> Flow | None:
-        """See `Cell.flow`."""
+    def flow(self) -> Flow:
+        """The flow of its statements."""
         return self.draft.translation()[1].flow
 
 
@@ -178,11 +178,6 @@ def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
 
 def say_doubts(read: ReadCell) -> None:
     """Show the doubts about the text of a cell."""
-    for name in cell_names(read.cell.variables).hidden_results(read.mentioned):
-        terminal.warn(
-            f"{name!r} is the step further down, and not the result of an earlier cell. To use that result, give the "
-            "step another name. Otherwise, move the step above the lines that use it"
-        )
     for doubt in read.splitter.doubts:
         if isinstance(doubt, SharedTable) and read.cell.options.jobs == 1:
             continue

@@ -65,8 +65,7 @@ class ResumedCell:
         read, variables = self._built.read, self._built.scope
         for name, value in (read.earlier | self._cell.variables).items():
             variables.setdefault(name, value)
-        flow = read.draft.translation()[1].read_flow
-        assert flow is not None
+        flow = read.flow
         for name in {name for each in flow.steps for name in each.detached} - flow.made_here.keys():
             variables[name] = with_globals(variables[name], variables)
         return variables
@@ -119,8 +118,8 @@ class ResumedCell:
     def _release_variables(self) -> None:
         """Functions of the cell keep its variables alive. With all those of the notebook, they would keep old runs."""
         unused = set(self._evaluated)
-        flow = self._built.read.draft.translation()[1].read_flow
-        if not self._cell.options.assign and flow is not None:
+        flow = self._built.read.flow
+        if not self._cell.options.assign:
             unused |= self._variables.keys() - {"__name__", "__builtins__", *flow.needed}
         for name in unused:
             self._variables.pop(name, None)

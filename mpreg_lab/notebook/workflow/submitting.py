@@ -132,7 +132,7 @@ def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) 
 def _builder_without_stages(built: BuiltWorkflow) -> Callable[[], Workflow] | None:
     """Return what builds the cell again for a script, if stages compute some of its arguments."""
     read, cell, options = built.read, built.read.cell, built.read.cell.options
-    if not built.rests.moved or not read.draft.has_only_steps:
+    if not built.rests.moved or not read.draft.is_notation:
         return None
     known = {**read.earlier, **cell.variables}
     used = {name: known[name] for name in read.mentioned.read & known.keys()}
@@ -163,10 +163,7 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     mentioned = read.mentioned
     early = (mentioned.assigned & mentioned.read) - read.earlier.keys()
-    # If an earlier cell has such a name, Python can run the cell too, and later cells continue from it.
-    own_steps = mentioned.further_down.difference(cell_names(cell.variables).hidden_results(mentioned))
-    out_of_order = (early - mentioned.uncertain) | own_steps
-    noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+    noted = BuiltCell(built.outcome, cell.options.assign, history, execution, cell.doubts, cell.outdated)
     noted.uncertain = early & mentioned.uncertain
     noted.own_variables = cell.variables if cell.has_own_variables else None
     return noted

@@ -44,7 +44,7 @@ def defined(tmp_path, monkeypatch):
 
 
 def is_fan_out(text, namespace):
-    flow = parse(text, namespace).translation()[1].read_flow
+    flow = parse(text, namespace).translation()[1].flow
     return any(each.written.is_fan_out for each in flow.steps)
 
 

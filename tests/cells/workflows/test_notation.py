@@ -24,12 +24,12 @@ EXAMPLE = """
 rows    = parse_csv(text)                         @ "csv-parser"
 clean   = clean_rows(rows, drop=["note"])         @ "data-cleaner" | retry(3, backoff=0.2)
 
-# one step for each chunk
-scores  = [score(c, summary) @ "gpu" for c in chunks]
 summary = aggregate(
     clean,
     by="region",
 )           @ "aggregator"   | timeout(5)
+# one step for each chunk
+scores  = [score(c, summary) @ "gpu" for c in chunks]
 report  = format_report(summary, title=f"{year}") @ ("formatter", "x") | on("output")
 report, summary
 """
@@ -69,24 +69,24 @@ def test_the_example_becomes_the_workflow_that_it_describes():
         steps=(
             Step("rows", "parse_csv", ("a,b",), resources={"csv-parser"}),
             Step("clean", "clean_rows", (Ref("rows"),), {"drop": ["note"]}, {"data-cleaner"}, retries=3, backoff_s=0.2),
+            Step("summary", "aggregate", (Ref("clean"),), {"by": "region"}, {"aggregator"}, timeout_s=5),
             Step("scores[0]", "score", (10, Ref("summary")), resources={"gpu"}),
             Step("scores[1]", "score", (20, Ref("summary")), resources={"gpu"}),
-            Step("summary", "aggregate", (Ref("clean"),), {"by": "region"}, {"aggregator"}, timeout_s=5),
             Step("report", "format_report", (Ref("summary"),), {"title": "2025"}, {"formatter", "x"}, node="output"),
         ),
         returns=("report", "summary"),
         groups=(Group("scores", ("scores[0]", "scores[1]"), {"c": (10, 20)}),),
     )
-    assert script.lines == {"rows": 2, "clean": 3, "scores[0]": 6, "scores[1]": 6, "summary": 7, "report": 11}
+    assert script.lines == {"rows": 2, "clean": 3, "summary": 5, "scores[0]": 10, "scores[1]": 10, "report": 11}
 
 
 def test_a_draft_has_step_names_with_lines_and_the_required_variables():
     draft = parse(EXAMPLE)
 
-    assert draft.names == {"rows": 2, "clean": 3, "scores": 6, "summary": 7, "report": 11}
-    assert list(draft.names) == ["rows", "clean", "scores", "summary", "report"]
+    assert draft.names == {"rows": 2, "clean": 3, "summary": 5, "scores": 10, "report": 11}
+    assert list(draft.names) == ["rows", "clean", "summary", "scores", "report"]
     assert draft.free_names == {"text", "chunks", "year"}
-    assert repr(draft) == "Draft(rows, clean, scores, summary, report)"
+    assert repr(draft) == "Draft(rows, clean, summary, scores, report)"
 
 
 @pytest.mark.weekly
@@ -140,12 +140,11 @@ def test_an_empty_text_is_a_workflow_without_steps():
         ("[c.upper() for c in names]", ["K"]),
     ],
 )
-@pytest.mark.parametrize("steps_first", [True, False])
-def test_an_argument_is_a_reference_or_is_evaluated(argument, value, steps_first):
+def test_an_argument_is_a_reference_or_is_evaluated(argument, value):
     steps = ["rows = f()", "scores = [g(c) for c in names + names]"]
     call = [f"call = h({argument}, k={argument})"]
 
-    step = workflow("\n".join(steps + call if steps_first else call + steps), i=7, names=["k"]).step("call")
+    step = workflow("\n".join(steps + call), i=7, names=["k"]).step("call")
 
     assert step.args == (value,)
     assert step.kwargs == {"k": value}
@@ -165,7 +164,7 @@ def test_an_argument_is_a_reference_or_is_evaluated(argument, value, steps_first
     ],
 )
 def test_arguments_can_be_unpacked(call, args, kwargs):
-    step = first_step(f"x = {call}\nrows = g()\nscores = [g(c) for c in [1]]", xs=[1, 2], kw={"a": 1})
+    step = workflow(f"rows = g()\nscores = [g(c) for c in [1]]\nx = {call}", xs=[1, 2], kw={"a": 1}).step("x")
 
     assert step.kwargs == kwargs
     assert args is None or step.args == args
@@ -210,8 +209,8 @@ def test_expressions_are_evaluated_once_in_the_order_of_the_lines():
         return value
 
     text = """
-    x = f(note(1), y[note(2)], k=note(3)) @ str(note(4)) | retry(note(5), backoff=note(6)) | timeout(note(7))
-    y = g(note(8))
+    y = g(note(1))
+    x = f(note(2), y[note(3)], k=note(4)) @ str(note(5)) | retry(note(6), backoff=note(7)) | timeout(note(8))
     z = [h(note(9), c) for c in [note(10)]]
     """
     workflow(text, note=note)
@@ -273,12 +272,22 @@ def test_an_empty_fan_out_is_an_empty_list():
     assert made == Workflow((Step("y", "g", ([],)),), ("x",), (Group("x", ()),))
 
 
-def test_a_fan_out_may_iterate_over_one_that_is_defined_below_it():
-    made = workflow("y = [g(s, s.a, s['b']) for s in x]\nx = [f(c) for c in [1, 2]]")
+def test_a_file_whose_steps_are_out_of_order_opens_with_a_warning():
+    with pytest.warns(UserWarning, match="further down"):
+        made = workflow("y = [g(s, s.a, s['b']) for s in x]\nx = [f(c) for c in [1, 2]]")
 
-    assert [step.name for step in made.steps] == ["y[0]", "y[1]", "x[0]", "x[1]"]
-    assert made.steps[1].args == (Ref("x[1]"), Ref("x[1]").attr("a"), Ref("x[1]")["b"])
-    assert [group.name for group in made.groups] == ["y", "x"]
+    assert [step.name for step in made.steps] == ["x[0]", "x[1]", "y[0]", "y[1]"]
+    assert made.steps[3].args == (Ref("x[1]"), Ref("x[1]").attr("a"), Ref("x[1]")["b"])
+
+
+def test_a_name_means_the_variable_and_not_a_step_further_down():
+    assert first_step("old = scale(5, rate)\nrate = look_up()", rate=2).args == (5, 2)
+
+
+def test_steps_are_written_below_those_that_they_need():
+    made = Workflow([Step("c", "f", after=["b"]), Step("b", "a", (Ref("a"),)), Step("a", "g")])
+
+    assert to_notation(made) == "a = g()\nb = a(a)\nc = f() | after(b)\n"
 
 
 def test_functions_in_a_fan_out_keep_the_variables_of_their_member():
@@ -402,8 +411,8 @@ REFUSED = [
     ("x = f() | on(«1»)", "step 'x': on(\"node\") takes the name of a node, not 1"),
     # fan-outs
     ("x = «[f(c) for c in ones] @ 'gpu'»", BRACKETS),
-    ("«x = [f(y[0]) for c in ones]»\ny = [f(x[0]) for c in ones]",
-     "fan-outs depend on each other: 'x' needs 'y' needs 'x'. Remove one of these references"),
+    ("x = [f(«y»[0]) for c in ones]\ny = [f(x[0]) for c in ones]",
+     "this raised NameError: name 'y' is not defined. Line 3 assigns it: move that line above this one"),
     ("x = [f() | retry(«c») for c in [1, 'b']]",
      "step 'x[1]': retry(n) takes a whole number, 0 or more, not 'b'"),
     # the last line
@@ -700,6 +709,7 @@ def test_a_written_fan_out_keeps_the_names_of_its_loop_variables():
     )
 
 
+@pytest.mark.filterwarnings("ignore:a line uses a step that is defined further down")
 @may_pass_sets
 @unhurried
 @given(workflows(), st.randoms())

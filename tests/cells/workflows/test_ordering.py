@@ -382,7 +382,7 @@ RESULTS = {
     "insert(1)\nfound = []\nfor n in amounts():\n    found.append(same(n))": [(1,)],
     "ns = same(1, 2)\n[insert(n) for n in ns]\nfound = [amounts(n) for n in ns]": [[1, 2]] * 2,
     "insert(1)\nnone = [insert(n) for n in ()]\nfound = amounts()": [1],
-    "found = amounts() | after(n)\nn = unseen(1)": [1],
+    "n = unseen(1)\nfound = amounts() | after(n)": [1],
     "n = unseen(1)\nfound = same(n, amounts()) | after(n)": (1, [1]),
     "ns = [unseen(n) for n in (1, 2)]\nfound = [amounts(n) | after(ns) for n in (1, 2)]": [[1, 2]] * 2,
     "n = unseen(1)\nfound = []\nfor k in (1, 2):\n    found.append(amounts(k)) | after(n)": [[1]] * 2,
@@ -421,7 +421,7 @@ def test_mistakes_in_after_are_refused_at_their_position(assigns):
         ("a = f() | after(a)", 1, "circle"),
         ("a = f() | after(b)\nb = g(a)", 1, "circle"),
         ("a = f() | after(b)\nb = g() | after(a)", 1, "circle"),
-        ("a = f(b)\nb = g() | after(a)", 2, "circle"),
+        ("a = f() | after(b)\nb = g()", 1, "move the line below"),
     ]:
         with pytest.raises(NotationError, match=words) as raised:
             parse(text, assigns=assigns)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.errors import RunFailedError
 from mpreg_lab.workflow.notation import parse, to_notation
 
 
@@ -65,8 +66,8 @@ def run_of(cluster, text):
         ("x = {key: len(values) for key, values in table.items()}", 2),
         ("y = {key: fit(values) for key, values in table.items()}\nx = inverse(y['a'])", 7),
         ("train, test = split(table)\nx = (test, train)", 5),
-        ("(first, *x), _ = split(table)", 4),
-        ("_, x, _ = table", 2),
+        ("(first, *x), _ = split(table)", 5),
+        ("_, x, _ = table", 3),
         ("split, x = split(table)", 4),
         ("x, y = fit([1]), fit([2])", 3),
         ("y, *x = [fit([n]) for n in numbers]", 6),
@@ -97,8 +98,10 @@ def test_a_dict_calls_the_function_of_the_notebook_or_else_the_registered_one(cl
 
 
 def test_a_wrong_number_of_names_fails_as_in_python(cluster):
-    with pytest.raises(ValueError, match="too many values to unpack"):
+    with pytest.raises(RunFailedError) as raised:
         run_of(cluster, "x, _ = table")
+
+    assert raised.group_contains(ValueError, match="too many values to unpack")
 
 
 @pytest.mark.parametrize(

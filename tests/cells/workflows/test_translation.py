@@ -17,8 +17,7 @@ import pytest
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.cells.workflows.export import python_script
-from mpreg_lab.cells.workflows.syntax import WITH_ITEMS, Source
-from mpreg_lab.cells.workflows.translation import translate
+from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.errors import NotationError, WorkflowError
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.workflow.cache_options import with_cache
@@ -287,8 +286,19 @@ def test_versions_and_calls_have_their_names_and_results(cluster, notebook):
 
 
 @pytest.mark.parametrize("first", ["", "import math\n"])
-def test_lines_may_be_out_of_order(cluster, notebook, first):
-    assert cluster.run(script_of(f"{first}x = heavy(a)\na = load()", notebook).workflow)["x"] == 6
+def test_a_name_that_is_only_assigned_further_down_is_a_name_error(notebook, first):
+    with pytest.raises(NotationError, match=r"name 'a' is not defined\. Line \d assigns it") as raised:
+        script_of(f"{first}x = heavy(a)\na = load()", notebook)
+
+    assert isinstance(raised.value.__cause__, NameError)
+
+
+def test_later_lines_see_what_an_async_function_changes(cluster, notebook):
+    execute("async def extend(values): return grow(values)", notebook)
+
+    run = cluster.run(script_of("a = load()\nn = extend(a)\nx = len(a)", notebook).workflow)
+
+    assert (run["n"], run["x"]) == (4, 4)
 
 
 def test_a_loop_that_only_appends_is_a_fan_out(notebook):
@@ -390,7 +400,8 @@ def test_a_call_does_not_wait_for_the_container_of_its_result(notebook):
     [
         "t = table()\na = t.km.map(abs)\nb = a.sum()\nc = a.max()",
         "t = load()\na = dict(zip(old, old))\nb = len(a)\nc = len(a)",
-        "t = np.add(1, 2)\na = heavy(old, next(stream))\nb = heavy(old, next(stream))\nc = np.random.rand()",
+        "t = np.add(1, 2)\na = heavy(old, next(stream)) | retries(1)\n"
+        "b = heavy(old, next(stream)) @ 'gpu'\nc = np.random.rand()",
     ],
 )
 def test_single_assignments_without_changes_are_one_step_each(notebook, text):
@@ -506,13 +517,8 @@ def test_a_setting_holds_from_its_line_on(cluster, notebook):
 @pytest.mark.parametrize(
     ("text", "words"),
     [
-        ("a = load()\nn = grow(a)\nx = len(a)", "line 2 may change 'a'"),
-        ("a = load()\nb = table().km.map(lambda k: a.append(k))\nx = len(a)", "line 2 may change 'a'"),
         ("a = [[1], [2]]\nx = [grow(v) for v in a]", "line 2: the items may change 'a', so they are one step"),
         ("def f(): return random.random()\nrandom.seed(1)\nx = [f() for _ in old]", "line 3: the items draw"),
-        ("n = remember(2)\nx = len(old)", "line 1 may change 'old'"),
-        ("old.append(1)", "line 1 works on a copy of 'old'"),
-        ("x = len(old)\nold = load()", "line 1: 'old' is the step further down"),
         ("k = 1\nx = next(stream)", "line 2 uses 'stream'"),
     ],
 )
@@ -558,37 +564,6 @@ from sklearn.pipeline import make_pipeline
 def peek(): return m.coef_
 """
 REFIT = "b = m.fit(matrix, [3, 9]).score(matrix, [1, 2])"
-
-
-def are_fits_apart(cell):
-    """Whether no line waits for the change of another one. The last line may keep its own for the run."""
-    steps = cell.read_flow.steps
-    return not any(each.changed or each.joined for each in steps[:-1]) and not steps[-1].joined
-
-
-@pytest.mark.parametrize("in_cell", [False, True])
-@pytest.mark.parametrize(
-    ("model", "later", "is_apart"),
-    [
-        ("Lasso(0.1)", REFIT, True),
-        ("make_pipeline(Lasso(random_state=0))", REFIT, True),
-        ("Lasso()", "b = [m.fit(matrix, [k, 9]).score(matrix, [1, 2]) for k in (1, 2)]", True),
-        ("make_pipeline(Lasso(warm_start=True))", REFIT, False),
-        ("Lasso(random_state=np.random.RandomState(0))", REFIT, False),
-        ("make_pipeline(Model())", REFIT, False),
-        ("Lasso()", "b = m.partial_fit(matrix, [3, 9])", False),
-        ("Lasso()", f"c = m.predict(matrix)\n{REFIT}", False),
-        ("Lasso()", f"c = peek()\n{REFIT}", False),
-    ],
-)
-def test_a_refit_stays_a_line_of_the_notation_unless_the_first_fit_matters(notebook, model, later, is_apart, in_cell):
-    made = f"m = {model}\n"
-    execute(MODELS if in_cell else MODELS + made, notebook)
-    text = f"{made if in_cell else ''}a = m.fit(matrix, [1, 2]).score(matrix, [1, 2])\n{later}"
-
-    cell = translate(Source(text), notebook, assigns=False, earlier=())
-
-    assert are_fits_apart(cell) == is_apart
 
 
 @pytest.mark.parametrize(("call", "total"), [("np.add(a, 5, b)", 12), ("np.negative(a, b)", -2), ("np.add(a, b)", 0)])
@@ -641,26 +616,23 @@ KEPT = "a = m.fit(matrix, [1, 2])\n"
 
 @pytest.mark.parametrize("in_cell", [False, True])
 @pytest.mark.parametrize(
-    ("text", "is_apart", "is_told"),
+    "text",
     [
-        (KEPT + "p = a.predict(matrix)\nb = m.fit(matrix, [3, 9])\nx = b.predict(matrix) - p", True, True),
-        (KEPT + "x = cross_val_predict(m, matrix, [3, 9], cv=2) + a.coef_", True, False),
-        ("a = m.fit(matrix, [1, 2]).coef_\nb = m.fit(matrix, [3, 9]).coef_\nx = a - b", True, False),
-        (KEPT + "b = m.fit(matrix, [3, 9])\nx = a.predict(matrix)", False, False),
-        (KEPT + "b = m.fit(matrix, [3, 9])\nc = m.fit(matrix, [7, 1])\nx = a.coef_ + b.coef_", False, False),
-        (KEPT + "c = a.set_params(alpha=9)\nx = m.fit(matrix, [3, 9]).coef_", False, False),
-        (KEPT + "x = m.predict(matrix)", False, False),
+        KEPT + "p = a.predict(matrix)\nb = m.fit(matrix, [3, 9])\nx = b.predict(matrix) - p",
+        KEPT + "x = cross_val_predict(m, matrix, [3, 9], cv=2) + a.coef_",
+        "a = m.fit(matrix, [1, 2]).coef_\nb = m.fit(matrix, [3, 9]).coef_\nx = a - b",
+        KEPT + "b = m.fit(matrix, [3, 9])\nx = a.predict(matrix)",
+        KEPT + "b = m.fit(matrix, [3, 9])\nc = m.fit(matrix, [7, 1])\nx = a.coef_ + b.coef_",
+        KEPT + "c = a.set_params(alpha=9)\nx = m.fit(matrix, [3, 9]).coef_",
+        KEPT + "x = m.predict(matrix)",
     ],
 )
-def test_a_kept_fit_stays_a_line_unless_a_later_one_shows(cluster, notebook, text, is_apart, is_told, in_cell):
+def test_a_kept_fit_is_the_model_that_later_lines_fit_again(cluster, notebook, text, in_cell):
     made = "m = Lasso(0.1)\n"
     execute(f"{MODELS}from sklearn.model_selection import cross_val_predict\n{'' if in_cell else made}", notebook)
     expected = execute(made + text, dict(notebook))["x"]
-    source = Source(made + text if in_cell else text)
 
-    assert (translate(source, notebook, assigns=False, earlier=()).flow is None) == is_apart
-    assert ("'a' keeps its own fit" in str(source.doubts)) == is_told
-    assert list(cluster.run(script_of(source.text, notebook).workflow)["x"]) == list(expected)
+    assert list(cluster.run(script_of(made + text if in_cell else text, notebook).workflow)["x"]) == list(expected)
 
 
 SEEDING = """
@@ -682,7 +654,6 @@ def test_draws_continue_from_a_seed_in_a_function_or_branch(cluster, notebook, e
     expected = np.random.rand()
     execute(earlier, notebook)
 
-    assert "do not follow the seed" in parse(text, notebook).doubts[0]
     assert cluster.run(script_of(text, notebook, assigns=True).workflow)["x"] == expected
 
 
@@ -752,7 +723,6 @@ def test_an_async_step_is_awaited_although_its_line_belongs_to_others(cluster, n
     text = f"random.seed(1)\nrows = load()\n{line}"
 
     assert cluster.run(script_of(text, notebook).workflow)["x"] in (6, [6])
-    assert "line 3 calls an async function" in str(parse(text, notebook).doubts)
 
 
 def test_a_function_that_seeds_counts_only_if_it_is_called(cluster, notebook):
@@ -761,7 +731,6 @@ def test_a_function_that_seeds_counts_only_if_it_is_called(cluster, notebook):
     text = "x = np.random.rand()"
 
     assert parse(text, notebook).doubts == ()
-    assert "the seed that line 1 sets" in parse(f"data = prepare()\n{text}", notebook).doubts[0]
     assert cluster.run(script_of(f"fix()\n{text}", notebook).workflow)["x"] == np.random.RandomState(3).rand()
 
 
@@ -911,27 +880,25 @@ TUNED = "a = m.set_params(alpha=0.2).fit(matrix, [1, 2]).coef_\n"
 
 @pytest.mark.parametrize("in_cell", [False, True])
 @pytest.mark.parametrize(
-    ("model", "text", "is_apart"),
+    ("model", "text"),
     [
-        ("Lasso(0.1)", FIT + "x = m.get_params()", True),
-        ("Lasso(0.1)", KEPT + "x = abs(m.alpha)", True),
-        ("Lasso(0.1)", FIT + "x = m.fit(matrix, [3, 9]).coef_", True),
-        ("Lasso(0.1)", TUNED + "x = m.set_params(alpha=0.3).fit(matrix, [3, 9]).coef_", True),
-        ("make_pipeline(Lasso())", KEPT + "x = repr(m)", True),
-        ("make_pipeline(Lasso())", FIT + "x = m.get_params()['lasso'].coef_", False),
-        ("Lasso(0.1)", FIT + "x = abs(m.coef_)", False),
-        ("Lasso(0.1)", TUNED + "x = m.set_params(tol=0.01).fit(matrix, [3, 9]).coef_", False),
-        ("Lasso(0.1)", TUNED + "x = abs(m.alpha)", False),
+        ("Lasso(0.1)", FIT + "x = m.get_params()"),
+        ("Lasso(0.1)", KEPT + "x = abs(m.alpha)"),
+        ("Lasso(0.1)", FIT + "x = m.fit(matrix, [3, 9]).coef_"),
+        ("Lasso(0.1)", TUNED + "x = m.set_params(alpha=0.3).fit(matrix, [3, 9]).coef_"),
+        ("make_pipeline(Lasso())", KEPT + "x = repr(m)"),
+        ("make_pipeline(Lasso())", FIT + "x = m.get_params()['lasso'].coef_"),
+        ("Lasso(0.1)", FIT + "x = abs(m.coef_)"),
+        ("Lasso(0.1)", TUNED + "x = m.set_params(tol=0.01).fit(matrix, [3, 9]).coef_"),
+        ("Lasso(0.1)", TUNED + "x = abs(m.alpha)"),
     ],
 )
-def test_a_fit_stays_a_line_if_later_ones_see_only_parameters(cluster, notebook, model, text, is_apart, in_cell):
+def test_later_lines_see_the_parameters_and_the_fit_of_a_model(cluster, notebook, model, text, in_cell):
     made = f"m = {model}\n"
     execute(MODELS if in_cell else MODELS + made, notebook)
     expected = execute(made + text, dict(notebook))["x"]
-    source = Source(made + text if in_cell else text)
 
-    assert are_fits_apart(translate(source, notebook, assigns=False, earlier=())) == is_apart
-    assert repr(cluster.run(script_of(source.text, notebook).workflow)["x"]) == repr(expected)
+    assert repr(cluster.run(script_of(made + text if in_cell else text, notebook).workflow)["x"]) == repr(expected)
 
 
 @pytest.mark.parametrize("value", ["matrix.reshape(4)", "matrix[:, 0]", "matrix.T[0]", "holder['large']"])
@@ -1021,7 +988,6 @@ def test_a_seed_counts_however_an_earlier_cell_has_set_it(cluster, notebook, ear
 
     script = script_of("x = np.random.rand()", notebook, assigns=True)
 
-    assert "do not follow the seed" in str(parse("x = np.random.rand()", notebook).doubts)
     assert cluster.run(script.workflow)["x"] == np.random.RandomState(3).rand()
 
 
@@ -1043,53 +1009,58 @@ def score_and_fit(model, y):
 
 
 @pytest.mark.parametrize(
-    ("text", "is_apart"),
+    "text",
     [
-        ("a = [e.FIRST for e in models]\nx = [e.SECOND for e in models]", True),
-        ("a = {k: e.FIRST for k, e in named.items()}\nx = [e.SECOND for e in named.values()]", True),
-        ("a = [e.FIRST for e in models]\nx = len(models)", True),
-        ("a = models[0].FIRST\nx = models[0].SECOND", True),
-        ("a = m.FIRST\nx = fit_and_score(m, [3, 9])", True),
-        ("a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__alpha=0.3).SECOND", True),
-        ("e = clone(m)\na = e.FIRST\nx = e.SECOND", True),
-        ("k = abs(0.2)\ne = Lasso(alpha=k)\na = e.FIRST\nx = e.SECOND", True),
-        ("e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = e.SECOND", True),
-        ("a = make_pipeline(scaler, Lasso()).FIRST\nx = make_pipeline(scaler, Lasso(0.1)).SECOND", True),
-        ("y = load()\na = rate(m.fit(matrix, y[:2]))\nx = rate(m.fit(matrix, y[1:]))", True),
-        ("y = load()\na = kept(m.fit(matrix, y[:2]))\nb = m.fit(matrix, y[1:])\nx = abs(a.coef_)", False),
-        ("a = [e.FIRST for e in models]\nx = [abs(e.coef_) for e in models]", False),
-        ("a = [e.FIRST for e in warm]\nx = [e.SECOND for e in warm]", False),
-        ("a = named['a'].FIRST\nx = [e.predict(matrix) for k, e in named.items()]", False),
-        ("a = pipe.FIRST\nx = pipe[0].predict(matrix)", False),
-        ("a = m.FIRST\nx = score_and_fit(m, [3, 9])", False),
-        ("e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = scaler.transform(matrix)", False),
-        ("a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__tol=0.3).SECOND", False),
+        "a = [e.FIRST for e in models]\nx = [e.SECOND for e in models]",
+        "a = {k: e.FIRST for k, e in named.items()}\nx = [e.SECOND for e in named.values()]",
+        "a = [e.FIRST for e in models]\nx = len(models)",
+        "a = models[0].FIRST\nx = models[0].SECOND",
+        "a = m.FIRST\nx = fit_and_score(m, [3, 9])",
+        "a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__alpha=0.3).SECOND",
+        "e = clone(m)\na = e.FIRST\nx = e.SECOND",
+        "k = abs(0.2)\ne = Lasso(alpha=k)\na = e.FIRST\nx = e.SECOND",
+        "e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = e.SECOND",
+        "a = make_pipeline(scaler, Lasso()).FIRST\nx = make_pipeline(scaler, Lasso(0.1)).SECOND",
+        "y = load()\na = rate(m.fit(matrix, y[:2]))\nx = rate(m.fit(matrix, y[1:]))",
+        "y = load()\na = kept(m.fit(matrix, y[:2]))\nb = m.fit(matrix, y[1:])\nx = abs(a.coef_)",
+        "a = [e.FIRST for e in models]\nx = [abs(e.coef_) for e in models]",
+        "a = [e.FIRST for e in warm]\nx = [e.SECOND for e in warm]",
+        "a = named['a'].FIRST\nx = [e.predict(matrix) for k, e in named.items()]",
+        "a = pipe.FIRST\nx = pipe[0].predict(matrix)",
+        "a = m.FIRST\nx = score_and_fit(m, [3, 9])",
+        "e = make_pipeline(scaler, Lasso())\na = e.FIRST\nx = scaler.transform(matrix)",
+        "a = pipe.set_params(lasso__alpha=0.2).FIRST\nx = pipe.set_params(lasso__tol=0.3).SECOND",
     ],
 )
-def test_a_refit_stays_a_line_wherever_its_model_comes_from(cluster, notebook, text, is_apart):
+def test_a_refit_gives_the_result_of_python_wherever_its_model_comes_from(cluster, notebook, text):
     text = text.replace("FIRST", "fit(matrix, [1, 2]).score(matrix, [1, 2])")
     text = text.replace("SECOND", "fit(matrix, [3, 9]).score(matrix, [1, 2])")
     expected = execute(MODELS + REFITS + text, dict(notebook))["x"]
     execute(MODELS + REFITS, notebook)
 
-    assert are_fits_apart(translate(Source(text), notebook, assigns=False, earlier=())) == is_apart
     assert repr(cluster.run(script_of(text, notebook).workflow)["x"]) == repr(expected)
 
 
 @pytest.mark.parametrize(
-    ("text", "words"),
+    "text",
     [
-        ("a = heavy(old)\nb = heavy([1], old.pop())", "line 2 changes 'old' in an argument, before the run, so line 1"),
-        ("a = repr(m.fit(matrix, [1, 2]))\nb = repr(m.fit(matrix, [3, 9]))", "line 2 changes 'm'"),
-        ("a = [repr(m.fit(matrix, [k, 2])) for k in (1, 2)]", "line 1 changes 'm'"),
-        ("a = sum(m.fit(matrix, [1, 2]).predict(matrix))\nb = sum(m.fit(matrix, [3, 9]).predict(matrix))", ""),
-        ("a = heavy([1], old.pop())\nb = heavy(old)", ""),
+        "a = load()\nn = grow(a)\nx = len(a)",
+        "a = load()\nb = table().km.map(lambda k: a.append(k))\nx = len(a)",
+        "n = remember(2)\nx = len(old)",
+        "x = len(old)\nold = load()",
+        "a = heavy(old)\nb = heavy([1], old.pop())\nx = a, b",
+        "a = heavy([1], old.pop()) | retries(1)\nb = heavy(old)\nx = a, b",
+        "a = repr(m.fit(matrix, [1, 2]).coef_)\nb = repr(m.fit(matrix, [3, 9]).coef_)\nx = a, b",
+        "heavy = (lambda f: lambda values: -f(values))(heavy)\nx = heavy(old)",
     ],
 )
-def test_an_argument_that_changes_that_of_an_earlier_step_gets_a_message(notebook, text, words):
-    doubts = parse(text, execute(MODELS + REFITS, notebook)).doubts
+def test_a_cell_of_calls_follows_changes_and_names_as_python_does(cluster, notebook, text):
+    plain = text.replace(" | retries(1)", "")
+    expected = execute(NOTEBOOK + MODELS + REFITS + plain, {})["x"]
+    execute(MODELS + REFITS, notebook)
 
-    assert [doubt[: len(words)] for doubt in doubts] == [words] * bool(words)
+    assert parse(text, notebook).doubts == ()
+    assert cluster.run(script_of(text, notebook).workflow)["x"] == expected
 
 
 def test_a_known_library_is_not_read_wherever_it_is_installed(notebook, tmp_path, monkeypatch):

@@ -203,7 +203,7 @@ REFUSED = {
     "for row in rows:\n seen.append(f(row.pop('n'))) | retries(1)": "its items may change 'rows'",
 }
 ELSEWHERE = """
-NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS CHANGES_ARGUMENT MANY_FUNCTIONS
+NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS MANY_FUNCTIONS
 LOSES_OUTPUT LOCAL_FILES LOCAL_VARIABLE MAY_DRAW HAS_STATE LISTING UNDEFINED
 """
 """The causes that WHOLE lacks. The first line has other tests here, and the second needs values and a cluster."""
@@ -221,7 +221,7 @@ def notebook(monkeypatch):
 
 def verdict_of(text, names, *, assigns=True):
     cell = parse(text, names, assigns=assigns, has_stages=True).translation()[1]
-    [verdict] = verdicts_of(cell.read_flow, names, cell.groups, cell.lines.values())
+    [verdict] = verdicts_of(cell.flow, names, cell.groups, cell.lines.values())
     return verdict
 
 
@@ -255,12 +255,6 @@ def test_the_table_has_each_cause_that_the_code_of_a_cell_shows(notebook):
     assert {cause.name for cause in Cause if cause not in causes} == {*ELSEWHERE.split()}
 
 
-def test_a_change_in_the_arguments_of_a_cell_of_steps_keeps_its_comprehensions_whole(notebook):
-    text = "y = f(np.add(1, 2, out=grid))\nout = sum([g(x) for x in xs])"
-
-    assert verdict_of(text, notebook, assigns=False).why_whole == "a line changes a value in its arguments"
-
-
 def test_a_loop_stays_whole_if_it_calls_more_functions_than_are_read(notebook, tmp_path, monkeypatch):
     parts = "".join(f"def part_{n}(x): return x\n" for n in range(150))
     calls = ", ".join(f"part_{n}(x)" for n in range(150))
@@ -277,7 +271,7 @@ def test_a_loop_stays_whole_if_it_calls_more_functions_than_are_read(notebook, t
 def test_a_generator_is_no_loop_if_the_call_around_it_may_not_read_all_items(notebook):
     cell = parse("out = any(f(x) for x in xs)", notebook, has_stages=True).translation()[1]
 
-    assert verdicts_of(cell.read_flow, notebook, cell.groups, cell.lines.values()) == []
+    assert verdicts_of(cell.flow, notebook, cell.groups, cell.lines.values()) == []
 
 
 @pytest.mark.parametrize("text", ADVICE)

@@ -7,7 +7,7 @@ import weakref
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.errors import CycleError, MagicError, RoutingError
+from mpreg_lab.errors import MagicError, NotationError, RoutingError
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
 
@@ -99,33 +99,24 @@ def test_a_cell_uses_the_latest_names_of_earlier_cells(shell):
     run(shell, "%%mpreg --no-assign\nrows = sorted(rows)")
     run(shell, "%%mpreg --no-assign\nrows.append(4)")
     gc.collect()
-    run(
-        shell,
-        "%%mpreg --no-assign -o run\ndef top(): return max(sizes)\na = rows.index(4)\nb = math.prod(rows)\nc = echo(top())",
-    )
+    cell = "def top(): return max(sizes)\na = rows.index(4)\nb = math.prod(rows)\nc = echo(top())"
+    run(shell, f"%%mpreg --no-assign -o run\n{cell}")
 
     assert shell.user_ns["run"].results == {"a": 3, "b": 24, "c": 3}
     assert "rows" not in shell.user_ns
 
 
-def test_lines_out_of_order_do_not_use_the_previous_run_of_their_cell(shell):
-    for number in (1, 2):
-        assert said(shell, f"%%mpreg --no-assign -o run\nb = abs(a)\na = abs({number})") == ""
-        assert run(shell, "run['b']") == number
-
-
-@pytest.mark.parametrize("earlier", ["a = abs(1)", "a = int('x')"])
-def test_an_earlier_step_does_not_replace_one_further_down(shell, earlier):
-    said(shell, f"%%mpreg --no-assign\n{earlier}")
-
-    run(shell, "%%mpreg --no-assign -o run\nb = abs(a)\na = abs(2)")
-    assert run(shell, "run['b']") == 2
+@pytest.mark.parametrize("flag", ["--no-assign", "--assign"])
+def test_a_name_that_only_a_later_line_assigns_is_not_defined(shell, flag):
+    for _ in range(2):
+        with pytest.raises(NotationError, match=r"name 'a' is not defined\. Line 3 assigns it"):
+            run(shell, f"%%mpreg {flag}\nb = abs(a)\na = abs(1)")
 
 
 @pytest.mark.parametrize("flag", ["--no-assign", "--assign"])
 def test_lines_that_need_each_other_continue_from_an_earlier_step(shell, flag):
     cell = f"%%mpreg -o run {flag}\nsize = level.bit_length()\nlevel = pow(size, 2)"
-    with pytest.raises(CycleError):
+    with pytest.raises(NotationError, match="name 'level' is not defined"):
         run(shell, cell)
     said(shell, "%%mpreg --no-assign\nlevel = int('x')")
     with pytest.raises(MagicError, match="'level' is a step of an earlier cell, but has no result"):
@@ -271,11 +262,3 @@ def test_a_rerun_assigns_the_lines_that_ran_first(shell):
     assert run(shell, "k") == 1
     run(shell, "def top(): return 7")
     assert run(shell, "%mpreg rerun --from-failed\nbest, k, x") == (7, 2, 5)
-
-
-def test_a_later_cell_is_told_that_a_step_lacks_a_change(shell):
-    first = said(shell, "%%mpreg --no-assign\nrows = load()\nother = load()\ntaken = [rows.pop() for _ in 'ab']")
-    assert first.startswith("line 4 works on a copy of 'rows'")
-
-    assert said(shell, "%%mpreg --no-assign\nfirst = other[0]") == ""
-    assert "'rows' does not have the change in line 4" in said(shell, "%%mpreg --no-assign\nfirst = rows[0]")

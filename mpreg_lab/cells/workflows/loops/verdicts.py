@@ -10,7 +10,7 @@ from typing import Literal, TypeVar
 from mpreg_lab.cells.loop_reasons import Cause, Reason, StaysWhole
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.objects import Trait, reach, union
+from mpreg_lab.cells.reading.objects import reach, union
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in
 from mpreg_lab.cells.reading.survey import FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.trees import Comprehension, as_loops, at, copied_tree, load, target_of
@@ -366,9 +366,6 @@ class _Finder:
     def _check_line(self, verdict: Verdict) -> None:
         """Raise StaysWhole if a line would do something else on a node than the notation does."""
         statement, flow = verdict.statement, self._flow
-        early = (each for other in flow.steps for each in other.effects.early)
-        if any(Trait.ITERATOR not in each.traits for each in early):
-            raise StaysWhole(Reason(Cause.CHANGES_ARGUMENT))
         if verdict.form == "fan-out":
             return
         if flow.calls_registered(statement) or flow.calls_async(statement):

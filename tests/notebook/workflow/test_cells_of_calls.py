@@ -1,4 +1,4 @@
-"""Without `--assign`, `run[name]` is what Python would leave, or a message says why not."""
+"""In a cell that has only calls, `run[name]` is what Python would leave, with and without `--no-assign`."""
 
 import random
 from fractions import Fraction
@@ -22,6 +22,7 @@ def counted(rows):
     rows.append(0)
     return len(rows)
 """
+FLAGS = pytest.mark.parametrize("flags", ["", "--no-assign"])
 
 
 @pytest.fixture
@@ -33,7 +34,8 @@ def notebook(shell):
     random.seed()
 
 
-def test_the_run_has_the_values_of_python_and_no_warning(notebook):
+@FLAGS
+def test_the_run_has_the_values_of_python_and_no_warning(notebook, flags):
     cells = {
         "result = sum(map(lambda p: p * RATE, prices))": "result",
         "result = list(map(lambda p: net(p), filter(lambda p: p < RATE, prices)))": "result",
@@ -44,40 +46,26 @@ def test_the_run_has_the_values_of_python_and_no_warning(notebook):
         "model = Ridge()\nmodel.fit(X, prices)": "model.coef_",
         "model = Ridge()\na = model.fit(X, prices).score(X, prices)\nb = model.fit(X, X).score(X, X)": "model.coef_",
         "rng = np.random.default_rng(1)\na = rng.normal(size=2)": "rng.normal()",
+        "model = Ridge()\nscores = [model.fit(X, [n, 0, 1]).score(X, prices) for n in range(2)]": "model.coef_",
+        "rows = sorted(prices)\nn = counted(rows)": "rows",
+        "old = net(RATE)\nRATE = net(100)": "old",
     }
 
     for cell, look in cells.items():
         expected = eval(look, in_plain_python(SETUP, cell)[0])
-        execute(notebook, cell)
+        execute(notebook, cell, flags)
         run, name = notebook.user_ns["run"], look.partition(".")[0]
         assert describe(eval(look, {name: run[name]})) == describe(expected), cell
         assert not run.notices, cell
 
 
-def test_a_change_that_would_order_parallel_steps_or_is_the_notebooks_has_a_message(notebook):
-    define(notebook, "fitted = Ridge().fit(X, X)")
-    cells = {
-        "model = Ridge()\nscores = [model.fit(X, [n, 0, 1]).score(X, prices) for n in range(2)]": "copy of 'model'",
-        "guesses = fitted.fit(X, prices).predict(X)": "copy of 'fitted'",
-        "rows = sorted(prices)\nn = counted(rows)": "copy of 'rows', so the run cannot see",
-        "n = counted(prices)": "copy of 'prices', so the notebook cannot see",
-    }
+@FLAGS
+def test_a_function_changes_a_variable_of_the_notebook_unless_the_cell_does_not_assign(notebook, flags):
+    said = execute(notebook, "n = counted(prices)", flags)
 
-    for cell, message in cells.items():
-        assert message in execute(notebook, cell), cell
-        assert notebook.user_ns["run"].notices
-    for harmless in ("guesses = fitted.predict(X)", "rows = sorted(prices)\nn = net(len(rows))"):
-        assert "copy" not in execute(notebook, harmless)
-    execute(notebook, next(iter(cells)))
-    assert list(notebook.user_ns["run"].record.steps) == ["model", "scores[0]", "scores[1]"]
-
-
-def test_the_fits_of_one_model_stay_parallel_although_the_run_keeps_the_last(notebook):
-    execute(notebook, "model = Ridge()\na = model.fit(X, prices).score(X, prices)\nb = model.fit(X, X).score(X, X)")
-
-    steps = notebook.user_ns["run"].record.steps
-    assert not any("a" in step.plan.needs for step in steps.values())
-    assert steps["a"].plan.needs == ("model (1)",)
+    assert notebook.user_ns["run"]["prices"] == [3, 1, 2, 0]
+    assert notebook.user_ns["prices"] == ([3, 1, 2] if flags else [3, 1, 2, 0])
+    assert "copy" not in said
 
 
 def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
@@ -88,7 +76,7 @@ def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
     assert "seed" not in execute(notebook, cell)
     assert notebook.user_ns["run"]["noise"].equals(expected)
     assert "seed" not in execute(notebook, f"{cell} | retries(1)")
-    assert "line 3 may draw random numbers" in execute(notebook, f"{cell}\nmore = np.random.rand(3)")
+    assert "line 3 may draw random numbers" in execute(notebook, f"{cell}\nmore = np.random.rand(3) | retries(1)")
 
 
 def test_a_generator_that_only_functions_name_continues_from_a_loop_to_a_later_line(notebook):
@@ -142,63 +130,62 @@ def test_a_formula_finds_the_names_of_the_notebook_wherever_it_stands(notebook):
         assert notebook.user_ns["run"]["found"] == 2, cell
 
 
-def test_an_iterator_that_a_line_uses_up_gets_a_message_only_in_a_later_cell(notebook):
+@FLAGS
+def test_an_iterator_that_a_line_uses_up_is_empty_in_a_later_cell(notebook, flags):
     for cell in (
         "pairs = enumerate(prices)\nfound = [n * p for n, p in pairs]",
         "pairs = zip(prices, prices)\nfound = dict(pairs)",
     ):
-        said = execute(notebook, cell)
+        said = execute(notebook, cell, flags)
 
         assert notebook.user_ns["run"]["found"] == in_plain_python(SETUP, cell)[0]["found"]
         assert "copy" not in said
-    assert "'pairs' does not have the change in line 3" in execute(notebook, "rest = list(pairs)")
+        execute(notebook, "rest = list(pairs)", flags)
+        assert notebook.user_ns["run"]["rest"] == []
 
 
-def test_a_line_that_continues_the_result_of_an_earlier_cell_stays_below_its_readers(notebook):
-    execute(notebook, "ranked = sorted(prices)")
+def test_a_fan_out_over_an_iterator_of_the_notebook_has_its_steps_and_uses_it_up(notebook):
+    define(notebook, "left = iter(prices)")
 
-    execute(notebook, "before = len(ranked)\nranked = ranked[1:]\nafter = len(ranked)")
+    execute(notebook, "nets = [net(price) for price in left]")
+
+    assert list(notebook.user_ns["run"].record.steps) == ["nets[0]", "nets[1]", "nets[2]"]
+    assert notebook.ev("nets, list(left)") == ([2, 0, 1], [])
+
+
+@FLAGS
+def test_a_line_that_continues_the_result_of_an_earlier_cell_stays_below_its_readers(notebook, flags):
+    execute(notebook, "ranked = sorted(prices)", flags)
+
+    execute(notebook, "before = len(ranked)\nranked = ranked[1:]\nafter = len(ranked)", flags)
 
     assert (notebook.user_ns["run"]["before"], notebook.user_ns["run"]["after"]) == (3, 2)
 
 
-def test_a_step_further_down_hides_the_result_of_an_earlier_cell_only_with_a_message(notebook):
-    replacing = "before = len(ranked)\nranked = list('ab')"
-    execute(notebook, "ranked = sorted(prices)")
-    execute(notebook, f"{replacing}\nif before:\n    after = len(ranked)")
-    assert (notebook.user_ns["run"]["before"], notebook.user_ns["run"]["after"]) == (3, 2)
+@FLAGS
+def test_a_name_means_the_result_of_an_earlier_cell_and_not_a_step_further_down(notebook, flags):
+    execute(notebook, "ranked = sorted(prices)", flags)
 
-    execute(notebook, "ranked = sorted(prices)")
-    assert "'ranked' is the step further down" in execute(notebook, replacing)
-    assert "'ranked' is the step further down" in execute(notebook, replacing)
-    execute(notebook, "before = len(ranked)\nranked = list('abcd')\nif before:\n    pass")
-    assert notebook.user_ns["run"]["before"] == 2
+    for length in (3, 2):
+        execute(notebook, "before = len(ranked)\nranked = list('ab')", flags)
+        assert notebook.user_ns["run"]["before"] == length
 
 
-def test_a_cell_that_python_could_not_run_means_its_own_steps_again(notebook):
-    for text in ("ab", "abc"):
-        assert "further down" not in execute(notebook, f"before = len(ranked)\nranked = list({text!r})")
-        assert notebook.user_ns["run"]["before"] == len(text)
-    execute(notebook, "before = len(ranked)\nranked = list('abcd')\nif before:\n    pass")
-    assert notebook.user_ns["run"]["before"] == 4
-
-
-def test_a_name_that_a_loop_has_assigned_is_used_above_the_line_that_replaces_it(notebook):
+@FLAGS
+def test_a_name_that_a_loop_has_assigned_is_used_above_the_line_that_replaces_it(notebook, flags):
     searching = "for text in ('a', 'abc'):\n    best = len(text)\nprint(best)"
-    execute(notebook, searching)
-    execute(notebook, "previous = best\nbest = len('ab')")
+    execute(notebook, searching, flags)
+    execute(notebook, "previous = best\nbest = len('ab')", flags)
     assert notebook.user_ns["run"]["previous"] == 3
 
-    execute(notebook, searching)
-    assert "'best' is the step further down" in execute(notebook, "previous = abs(best)\nbest = len('ab')")
 
-
-def test_a_loop_that_has_failed_does_not_keep_its_next_version_from_running(notebook):
+@FLAGS
+def test_a_loop_that_has_failed_does_not_keep_its_next_version_from_running(notebook, flags):
     searching = "for text in ('1', {!r}):\n    best = int(text)\nprint(best)"
     with pytest.raises(ValueError, match="invalid literal"):
-        execute(notebook, searching.format("x"))
+        execute(notebook, searching.format("x"), flags)
 
-    execute(notebook, searching.format("2"))
+    execute(notebook, searching.format("2"), flags)
 
     assert notebook.user_ns["run"]["best"] == 2
 
