@@ -21,6 +21,7 @@ from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_
 from mpreg_lab.client.calls.starter import Starter
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.history import Runs, add_other_run
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
@@ -32,7 +33,7 @@ from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.system import after_fork
 from mpreg_lab.transport.auth import TokenFile
-from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
+from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, StepName
 from mpreg_lab.values.inspection.imported_notebooks import notebooks_without_module
 from mpreg_lab.values.packing.code_pickling import always_as_code
 from mpreg_lab.view.cluster_status import ClusterStatus
@@ -89,6 +90,15 @@ class BaseCluster(Verbs):
     """Whether `%mpreg connect` has made it, so that `stop` only disconnects."""
     _size: _Size | None = None
     """Only the automatic cluster has it."""
+
+    @property
+    def _is_far(self) -> bool:
+        """Whether its nodes may be on other machines, so that a cell leaves its large results there."""
+        return False
+
+    def _result_bytes(self, run: Run, steps: Sequence[StepName]) -> list[int]:  # For subclasses.
+        """Return the estimated sizes of results that have never left their nodes. 0: unknown."""
+        return [0] * len(steps)
 
     def __init_subclass__(cls) -> None:
         cls._clusters = weakref.WeakValueDictionary()

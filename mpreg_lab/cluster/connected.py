@@ -6,13 +6,14 @@ import sys
 import weakref
 from collections.abc import Callable, Collection, Iterable, Sequence
 from contextlib import ExitStack, suppress
-from typing import NoReturn
+from typing import Any, NoReturn
 
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.errors import ClusterError, ClusterStoppedError, FunctionError, MpregError
 from mpreg_lab.node.functions import describe
@@ -20,14 +21,19 @@ from mpreg_lab.protocol.messages import Member, is_mpreg_server
 from mpreg_lab.support.loop_thread import LoopThread
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.transport.tls import TlsLike
-from mpreg_lab.types import FunctionName, Resource, Secret
+from mpreg_lab.types import FunctionName, Resource, Secret, StepName
+from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.view.cluster_status import ClusterStatus
-from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Step, Workflow
 from mpreg_lab.workflow.steps.names import normal_name
 
 from .base_cluster import BaseCluster
+from .empty_copies import empty_copy_of
 from .loop_threads import LoopThreads
 from .sending.guest_functions import GuestFunctions
+
+_DESCRIBED_S = 2.0
+"""If busy nodes take longer to describe a result, it is fetched."""
 
 
 class ConnectedCluster(BaseCluster):
@@ -96,6 +102,30 @@ class ConnectedCluster(BaseCluster):
         """Whether the nodes accept functions from this program."""
         peer = self._aio._session.peer
         return peer is not None and peer.connection.trusted
+
+    @property
+    def _is_far(self) -> bool:
+        return self._gateway is None
+
+    def _empty_copies(self, run: Run, steps: Sequence[StepName]) -> list[Any] | None:
+        """Return the `empty_copy` of each result. None: one has none, or nothing is gained by leaving them there."""
+        if not self._is_far or not self.running or not self.has_run(run):
+            return None
+        if all(step in run._arrived.payloads for step in steps):
+            return None
+        copies = self._described(empty_copy_of, run, steps)
+        return None if copies is None or any(copy is None for copy in copies) else copies
+
+    def _result_bytes(self, run: Run, steps: Sequence[StepName]) -> list[int]:
+        return self._described(estimated_bytes, run, steps) or super()._result_bytes(run, steps)
+
+    def _described(self, describe: Callable[[Any], object], run: Run, steps: Sequence[StepName]) -> list[Any] | None:
+        """Call a function with each of some results, on the nodes. None: that has failed."""
+        with suppress(MpregError):  # Reading the results reports a loss. Nodes may also refuse functions.
+            calls = [Step(f"result {n}", SENT_FUNCTION, (describe, run.ref(step))) for n, step in enumerate(steps)]
+            asked = self.submitter.run_aside(Workflow(calls), _DESCRIBED_S, "a cell")
+            return [asked[call.name] for call in calls] if asked.exception is None else None
+        return None
 
     @hide_internal_frames
     def status(self) -> ClusterStatus:

@@ -368,9 +368,13 @@ class DaskCluster(BaseCluster):
             return slots
         return _BEFORE_ADAPTING if self._launcher.is_adaptive() else _WITHOUT_WORKERS
 
+    @property
+    def _is_far(self) -> bool:
+        return self._launcher.is_far
+
     def _empty_copies(self, run: Run, steps: Sequence[StepName]) -> list[Any] | None:
         """See `DaskPool.empty_copies`. None also if the results are cheap to fetch."""
-        if not self._launcher.is_far or not self.running or not self.has_run(run):
+        if not self._is_far or not self.running or not self.has_run(run):
             return None
         return self._loop.call(self._launcher.pool.empty_copies(run.id, steps), doing="a cell")
 

@@ -1,9 +1,10 @@
-"""Lets `del` free a value that the run of a workflow cell has too. `Out`, `_` and the live view keep that run."""
+"""Frees a deleted or replaced value that the run of a workflow cell has too. `Out`, `_` and views keep that run."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Collection, Iterable
+from functools import lru_cache
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import terminal
@@ -21,40 +22,52 @@ _NAMED_BYTES = 50_000_000
 
 
 class Deletions:
-    """Notices the variables that a cell deletes or sets to None. Python reports neither.
+    """Notices the variables that a cell deletes or assigns again. Python reports neither.
 
     It only keeps their addresses. An object that a run has cannot lose its address to another one.
     """
 
     def __init__(self, variables: dict[str, Any]) -> None:
         self._variables = variables
-        self._addresses: dict[str, int] = {}
+        self._addresses: set[int] = set()
         self._cells: CellNames | None = None
         """Those from before the cell, because `%reset` removes them."""
 
     def before_cell(self) -> None:
-        """Note the variables, if there has been a workflow cell."""
+        """Note the variables, if there has been a workflow cell. Call it again when runs have assigned further ones."""
         module = imported("mpreg_lab.notebook.lineage.cell_names")
         if module is not None and module.has_cell_names(self._variables):
             self._cells = module.cell_names(self._variables)
-            self._addresses = {name: id(value) for name, value in self._variables.copy().items() if value is not None}
+            self._addresses.update(self._values(self._cells))
+
+    def _values(self, cells: CellNames) -> dict[int, object]:
+        """Return the values of the user's variables by their addresses, with those that a failed run would restore."""
+        names = self._variables.copy() | cells.pending.old_values()
+        return {id(value): value for name, value in names.items() if not _is_output(name)}
 
     def after_cell(self) -> None:
         """Move the large values that are only left in runs to disk."""
         cells, self._cells = self._cells, None
-        addresses, self._addresses = self._addresses, {}
-        gone = {address for name, address in addresses.items() if self._variables.get(name) is None}
-        if cells is None or not gone:
+        addresses, self._addresses = self._addresses, set()
+        if cells is None:
             return
-        values = {id(value): value for name, value in self._variables.copy().items() if not OUTPUT_NAME.fullmatch(name)}
-        runs = [run for run in list(cells._cells) if run.done and id(run) not in values]
-        _free(runs, gone, values.values())
+        values = self._values(cells)
+        if gone := addresses - values.keys():
+            _free([run for run in list(cells._cells) if run.done and id(run) not in values], gone, values.values())
 
 
-def _free(runs: Collection[Run], gone: Collection[int], variables: Iterable[object]) -> None:
+@lru_cache(10_000)  # Each cell asks about all variables.
+def _is_output(name: object) -> bool:
+    return OUTPUT_NAME.fullmatch(str(name)) is not None
+
+
+def _free(runs: Collection[Run], gone: set[int], variables: Iterable[object]) -> None:
     """Free the objects with some addresses in runs, unless the values of variables have them. Say so if much stays."""
-    from mpreg_lab.client.runs.unused_values import UnusedValues, with_parts
+    from mpreg_lab.client.runs.unused_values import UnusedValues, addresses_in, with_parts
 
+    runs = [run for run in runs if id(run) in gone or not gone.isdisjoint(addresses_in(run))]
+    if not runs:
+        return
     # After `for table in tables`, `del table` frees nothing, and the run must keep the list of the notebook.
     used = {id(part) for value in variables for part in with_parts(value)}
     deleted = UnusedValues(lambda value: id(value) in gone and id(value) not in used)
@@ -68,6 +81,6 @@ def _free(runs: Collection[Run], gone: Collection[int], variables: Iterable[obje
         return_freed_memory()
     if left_bytes >= _NAMED_BYTES:
         terminal.advise(
-            f"About {left_bytes / 1e6:,.0f} MB of the deleted values stay in memory: the run of a workflow cell has "
-            "them, and they cannot move to disk. They are freed when that cell runs again or is deleted."
+            f"About {left_bytes / 1e6:,.0f} MB of the deleted or replaced values stay in memory: the run of a workflow "
+            "cell has them, and they cannot move to disk. They are freed when that cell runs again or is deleted."
         )

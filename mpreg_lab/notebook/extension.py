@@ -185,7 +185,7 @@ class _CellHooks:
         text = info.raw_cell or ""
         released = begin_cell(getattr(info, "cell_id", None), text)
         if rebinding := self._rebinding_if_needed():
-            rebinding.before_cell(released)
+            rebinding.before_cell(released, text)
         remarks.begin_cell()
         self._log.begin(text)
 

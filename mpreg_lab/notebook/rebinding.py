@@ -24,6 +24,8 @@ from .kernel.current_cell import Released, release_with_cell
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import ExecutionResult, InteractiveShell
 
+    from .lineage.cell_names import CellNames
+
 _IDLE_S = 0.2
 """The views learn of plain cells when the kernel has been idle for this time, so that no cell waits for them."""
 _SMALL_RUN_BYTES = 1_000_000
@@ -78,11 +80,19 @@ class Rebinding:
         self._repeated: list[int] = []  # The numbers of the large runs in `Out` whose text has run again.
         self._dropped: list[int] = []  # The numbers that have left `Out` although no id has proved a repeat.
 
-    def before_cell(self, released: Iterable[Released]) -> None:
+    def before_cell(self, released: Iterable[Released], text: str) -> None:
         """Note the state before a cell, and forget what the views of its last execution have shown."""
         if self._idle is not None:
             self._idle.cancel()
+        self._deletions.before_cell()
+        names = self._names()
+        has_pending = names is not None and names.may_have_pending
         self._update_names()
+        if names is not None and has_pending:
+            from .awaiting import await_names
+
+            await_names(self._shell, names, text)
+            self._deletions.before_cell()
         outputs = self._shell.user_ns.get("_oh", {})
         for shown, is_certain in released:
             # An equal text can be a further cell with other settings, whose user compares `Out[3]` with `Out[5]`.
@@ -101,7 +111,6 @@ class Rebinding:
         self._named = [weakref.ref(cluster) for cluster in self._in_variables()]
         self._running = frozenset(id(cluster) for cluster in running_clusters())
         self._calls = weakref.WeakSet(_active_calls())
-        self._deletions.before_cell()
 
     def after_cell(self, result: ExecutionResult | None) -> None:
         """Clean up what the cell has left behind."""
@@ -144,10 +153,14 @@ class Rebinding:
         cell_names(self._shell.user_ns).lineage.read_log()
         show_alerts()
 
+    def _names(self) -> CellNames | None:
+        """Return the names of the workflow cells. A notebook without such cells imports nothing, and has None."""
+        module = imported("mpreg_lab.notebook.lineage.cell_names")
+        return None if module is None else module.cell_names(self._shell.user_ns)
+
     def _update_names(self, error: BaseException | None = None) -> None:
-        """Take the names of the workflow cells that have ended. A notebook without such cells imports nothing."""
-        if module := imported("mpreg_lab.notebook.lineage.cell_names"):
-            names = module.cell_names(self._shell.user_ns)
+        """Take the names of the workflow cells that have ended."""
+        if (names := self._names()) is not None:
             names.explain(error)
             names.update()
         if module := imported("mpreg_lab.notebook.display.run_display"):

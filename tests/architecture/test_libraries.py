@@ -67,7 +67,7 @@ MAY_NAME = {
         "workflow.parameters",
     ),
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
-    "cluster.dask_pool.empty_copies",
+    "cluster.empty_copies",
     "values.inspection.dropped_attributes",  # below the adapters; it recognizes the tables that extend those of pandas
     "cluster.node_process",  # It takes back the handler of interrupts from polars.
     "cluster.preloading",  # It has the libraries that are safe to fork.
@@ -92,7 +92,7 @@ PATCHED = {"matplotlib._pylab_helpers"}
 """The private modules in the tables of patches."""
 MAY_LIST = (
     # They copy, compare or show values. The lists in `values.comparing` also decide what is in cache keys.
-    *("values.", "view.formats.", "cluster.dask_pool.empty_copies."),
+    *("values.", "view.formats.", "cluster.empty_copies."),
     # They recognize arrays and tables.
     *("cells.reading.objects.", "parallel_loops.analysis.ahead.", "parallel_loops.runtime.entry_points.tables."),
     # Their lists go with their own code for each of these libraries.

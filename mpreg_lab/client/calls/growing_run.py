@@ -109,7 +109,7 @@ class GrowingRun(OpenRun):
         return filter(self._are_here, self._returned)
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
-        workflow = rerun.workflow_from(self._whole)
+        workflow = rerun.workflow_from(self._loaded(self._whole))
         return start_growing(self._submitter, workflow, rerun.timeout, rerun.earlier, rerun.fresh, rerun.stand_in)
 
     def _restore_steps(self, steps: Mapping[StepName, Step]) -> None:

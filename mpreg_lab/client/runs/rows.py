@@ -116,9 +116,8 @@ class RowRun(Run):
     def record(self, record: RunRecord) -> None:
         self._record = self.queue.record = record
 
-    @property
-    def workflow(self) -> Workflow:
-        """All steps so far, as an ordinary workflow."""
+    def _kept_workflow(self) -> Workflow:
+        """Return all steps so far, as an ordinary workflow."""
         with self.queue.lock:
             return Workflow(tuple(self.queue.steps), self._returned, self.record.groups, self._record.name)
 
@@ -127,7 +126,7 @@ class RowRun(Run):
         """The workflow with its dependencies."""
         with self.queue.lock:
             table = self._record.table
-            return plan_of(self.workflow, {name: key for key, name in enumerate(table.names)}, table.needs)
+            return plan_of(self._kept_workflow(), {name: key for key, name in enumerate(table.names)}, table.needs)
 
     @property
     def _returned(self) -> tuple[StepName, ...]:
@@ -138,7 +137,8 @@ class RowRun(Run):
             return unused(table.names, record.groups, {table.names[need] for needs in table.needs for need in needs})
 
     def _step_at(self, row: int) -> Step:
-        return self.queue.steps[row]
+        step = self.queue.steps[row]
+        return self.workflow.steps[row] if self._has_moved_arguments else step
 
     def _uses(self, function: FunctionName) -> bool:
         return self.queue.uses(function)

@@ -80,6 +80,7 @@ from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 from .code_versions import note_unmodified, note_versions
 from .completion import Completion
 from .failed_items import debug_note, set_note
+from .moved_arguments import W, with_loaded_arguments
 from .nbval_hints import with_hints
 from .rerun import Rerun, warn_of_rerun
 from .reuse import Origins, Reuse
@@ -147,6 +148,8 @@ class Run(SavedRun):
     """Whether its cell has made up for all steps that have failed. It then counts as done."""
     _returned_by_cell: tuple[str, ...] = ()
     """The results that an earlier run of its cell was to return. They are among the constants."""
+    _has_moved_arguments = False
+    """Whether its steps contain a `MovedArgument`."""
     _watch: Watch | None = None
     _review: RunReview | None = None
     _continues: tuple[RunRecord, ...] = ()
@@ -223,7 +226,14 @@ class Run(SavedRun):
     @property
     def workflow(self) -> Workflow:
         """The workflow."""
+        return self._loaded(self._kept_workflow())
+
+    def _kept_workflow(self) -> Workflow:
+        """Return the workflow without loading the arguments that have moved to disk."""
         return self._plan.workflow
+
+    def _loaded(self, workflow: W) -> W:
+        return with_loaded_arguments(workflow) if self._has_moved_arguments else workflow
 
     # --- results and exceptions ---
 
@@ -764,7 +774,7 @@ class Run(SavedRun):
         return f"A rerun does not repeat {self._left_out}, which only the notebook can run. Run the cell again"
 
     def _workflow_to_repeat(self) -> Workflow:
-        return self.template or self.workflow
+        return self._loaded(self.template or self._kept_workflow())
 
     def _rerun(self, rerun: Rerun) -> Future[Run]:
         workflow = rerun.workflow_from(self._workflow_to_repeat())
@@ -874,7 +884,7 @@ class Run(SavedRun):
         self._refuse_if_finished_by_cell("be exported. Move each such line into a function")
         doubts = [notice.text for notice in self.notices if notice.kind != NoticeKind.ASSIGNMENT]
         try:
-            text = python_script(self.template or self.workflow, doubts)
+            text = python_script(self._workflow_to_repeat(), doubts)
         except WorkflowError:
             if self._without_stages is None:
                 raise
@@ -1022,7 +1032,7 @@ class Run(SavedRun):
 
     def _uses(self, function: FunctionName) -> bool:
         """Whether a step that may still run calls this function."""
-        return any(step.function == function for step in self.workflow.steps)
+        return any(step.function == function for step in self._kept_workflow().steps)
 
     def _name_on_nodes(self, step: StepName) -> StepName:
         return step

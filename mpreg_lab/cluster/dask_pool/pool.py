@@ -23,6 +23,7 @@ from typing import Any, Protocol
 from msgspec.structs import force_setattr, replace
 
 from mpreg_lab import runtime
+from mpreg_lab.cluster.empty_copies import empty_copy
 from mpreg_lab.cluster.sending.sent_functions import Registration
 from mpreg_lab.engine.output import failure
 from mpreg_lab.engine.step_log import deliver_discarded
@@ -68,7 +69,6 @@ from mpreg_lab.workflow.scheduling.failures import lost_in_progress
 from mpreg_lab.workflow.steps.names import functions_among
 
 from .connection import Connection, internals
-from .empty_copies import empty_copy
 from .in_worker import PREFIX
 from .members import BUILTIN_INFOS, WorkerHandle
 from .named_paths import named_paths

@@ -23,6 +23,7 @@ import msgspec
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.cluster.empty_copies import empty_copy
 from mpreg_lab.engine.calling.workers import WorkerThreads
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.errors import ConnectionLostError, MpregError
@@ -63,7 +64,6 @@ from mpreg_lab.workflow.model import Ref, follow
 from . import in_worker
 from .agent.pipe import Passed, Stored
 from .clock import STALL_S, Clock
-from .empty_copies import empty_copy
 from .files import Files, TaskValues, read
 from .marks import Groups, groups_of, mark_for, size_of
 from .packed_functions import joined

@@ -834,10 +834,10 @@ def watch(
         raise displayed_as(interrupt, error_lines(interrupt, *cell, run)) from None
     if run.done:
         undo_if_refused()
-        cell_names(notebook.names).update()
-        show_alerts()
     else:
         run.at_end(undo_if_refused)
+    cell_names(notebook.names).update()
+    show_alerts()
     if run.done and (error := run.exception) and not cell_names(notebook.names).is_resumed(run):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)

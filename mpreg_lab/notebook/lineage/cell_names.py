@@ -1,4 +1,8 @@
-"""What becomes of the names of a workflow cell: variables with `--assign`, and otherwise inputs of later such cells."""
+"""What becomes of the names of a workflow cell: variables, or with `--no-assign` inputs of later such cells.
+
+A run assigns its names after its end, between cells. Until then they are pending: see `pending_names.py`. It never
+overwrites a variable that a later cell has assigned or deleted, and neither does its rerun.
+"""
 
 from __future__ import annotations
 
@@ -6,8 +10,8 @@ import builtins
 import re
 import sys
 import weakref
-from collections.abc import Collection, Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import cache, partial
 from types import ModuleType
 from typing import Any, NamedTuple
@@ -20,8 +24,10 @@ from mpreg_lab.cells.workflows.made_functions import attach_functions
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Linker, Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
+from mpreg_lab.client.blocking import wait
 from mpreg_lab.client.history import Runs
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
@@ -31,8 +37,9 @@ from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
 from mpreg_lab.stages.review import final_steps, observed_in
 from mpreg_lab.support.remarks import noting_doubts
+from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunStatus, StepStatus
 from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.left_states import restore_state
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
@@ -40,10 +47,14 @@ from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 from .cell_log import log_of
 from .executions import Execution
 from .lineage import Lineage
-from .remote_names import RemoteNames
+from .pending_names import PendingNames, RemoteValue
+from .remote_names import RemoteNames, earlier_results, names_left_remote
+from .used_names import ANY, used_by_functions
 
 _VARIABLE = "_mpreg_cell_names"
 _UNDEFINED = re.compile(r"name '(\w+)' is not defined")
+_SILENT_S = 5.0
+"""A cell that waits longer for a pending name says why."""
 
 
 @dataclass
@@ -60,6 +71,10 @@ class BuiltCell:
         resumption: What its first run leaves to its magic. None: that is not waiting.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
         own_variables: What it assigns instead of the notebook's, if it is a part of a cell without `--assign`.
+        far_cluster: Its cluster, if its large results stay there until a cell uses them.
+        taken: The names that its runs have assigned.
+        left: The id and the origin of each of its variables, when its latest run had assigned them.
+        newer: Its names that later cells have assigned or deleted.
     """
 
     outcome: Outcome
@@ -72,6 +87,10 @@ class BuiltCell:
     withheld: set[str] = field(default_factory=set)
     resumption: Resumption | None = None
     own_variables: dict[str, Any] | None = None
+    far_cluster: weakref.ref[BaseCluster] | None = None
+    taken: set[str] = field(default_factory=set)
+    left: dict[str, tuple[int, Execution | None]] = field(default_factory=dict)
+    newer: set[str] = field(default_factory=set)
 
     def clearings(self) -> int | None:
         """Return how often its history was cleared. None: it has none, or no longer."""
@@ -95,11 +114,55 @@ class _Source(NamedTuple):
     variables: dict[str, int]
     clearings: int | None
 
+    @property
+    def assigns(self) -> bool:
+        """Whether its run gives values to variables of the notebook."""
+        return self.run is not None and self.cell.assigns and self.cell.own_variables is None
+
+    def awaited(self) -> set[str]:
+        """Return the variables that its run may still assign or delete."""
+        outcome = self.cell.outcome
+        names = (outcome.results.keys() | outcome.deleted) - outcome.values.keys() if self.assigns else set()
+        return names - self.cell.newer - self.reused()
+
+    def reused(self) -> set[str]:
+        """Return the variables that an earlier run of its cell has assigned, if its run only reuses their results."""
+        if self.run is None or not self.cell.taken:
+            return set()
+        record, results = self.run.record, self.cell.outcome.results
+
+        def is_reused(step: StepName) -> bool:
+            members = record.members(step)
+            return all(each in record.steps and record.steps[each].status is StepStatus.REUSED for each in members)
+
+        return {name for name in self.cell.taken & results.keys() if is_reused(results[name][-1].step)}
+
     def is_named_like_function(self, name: str) -> bool:
         """Whether a step is such as `clean = clean(raw)`. A later call of that name still means the function."""
         if self.run is None or name in self.cell.outcome.values:
             return False
         return hasattr(builtins, name) or name in self.run.record.table.functions
+
+
+class _Watched(NamedTuple):
+    """A run for which a later cell waits. An interrupt ends only that wait. Implements Waitable."""
+
+    run: Run
+
+    def on_end(self, callback: Callable[[], object]) -> None:
+        self.run.on_end(callback)
+
+    def cancel(self) -> None:
+        pass
+
+    def wait(self, names: Collection[str]) -> None:
+        named, ended = listed(map(repr, sorted(names)), 8), self.run._completion.done
+        try:
+            if not wait(self, ended, _SILENT_S):
+                terminal.say(f"Waiting for {named} from the run of an earlier cell. The Stop button ends only the wait")
+                wait(self, ended, None)
+        except KeyboardInterrupt:
+            raise KeyboardInterrupt(f"this cell has not run, because it needs {named}. That run continues") from None
 
 
 def _is_imported(value: object) -> bool:
@@ -133,6 +196,9 @@ class CellNames:
         self._running: list[_Source] = []
         self._unassigned: dict[str, _Source] = {}
         """The latest cell that has each name. Like a variable, it keeps the results."""
+        self._cached: dict[Execution, _Source] = {}
+        """The runs with cached results that variables come from. The cache needs them to tell what is outdated."""
+        self.pending = PendingNames(variables)
         self.places = Places()
         self.lineage = Lineage(partial(log_of, variables))
 
@@ -147,8 +213,8 @@ class CellNames:
         self._add(cell, None)
 
     def _add(self, cell: BuiltCell, run: Run | None) -> None:
-        variables = self._variables if cell.own_variables is None else cell.own_variables
-        ids = {name: id(variables.get(name)) for name in cell.outcome.names}
+        own = cell.own_variables
+        ids = {name: self.pending.address(name) if own is None else id(own.get(name)) for name in cell.outcome.names}
         self._running.append(_Source(cell, run, ids, cell.clearings()))
         if run is not None:
             self._cells[run] = cell
@@ -162,8 +228,20 @@ class CellNames:
             self._cells[first].resumption = None
             if text := first._rerun_warning():
                 terminal.warn(text)
+            self._note_newer_since(self._cells[first])
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
             self._add(self._cells[first], rerun)
+
+    def _note_newer_since(self, cell: BuiltCell) -> None:
+        """Note the variables of a cell that others have replaced since its latest run, or are about to replace."""
+        self.lineage.read_log()
+        awaited = {name for each in self._running if each.cell is not cell for name in each.awaited()}
+        for name, (address, origin) in cell.left.items():
+            # A new object can have the address of the old one, and a cell can assign the same object again.
+            owner = self.lineage.owner_of(name)
+            is_assigned = owner is not None and owner is not origin and owner.kind_of(name) != "change"
+            if is_assigned or name in awaited or self.pending.address(name) != address:
+                cell.newer.add(name)
 
     def switch(self, run: Run, rerun: Run) -> None:
         """Note that a cell goes on with another run, before it has taken any names from the first."""
@@ -188,23 +266,64 @@ class CellNames:
         """Take the names of the runs that have ended. Called between cells, so that no variable changes during one."""
         ended = [each for each in self._running if each.run is None or each.run.done]
         self.lineage.settle()
+        self._note_newer()
+        if ended:
+            self.pending.bring_back()
         for source in ended:
-            self._running = [each for each in self._running if each is not source]
+            position = next(number for number, each in enumerate(self._running) if each is source)
+            del self._running[position]
             if source.run is None or not is_refused(source.run):
                 said: list[str] = []
                 with noting_doubts(said):
-                    self._take(source)
+                    self._tell_other_runs(source, position, self._take(source))
                 if source.run is not None:
                     source.run.record.add_notices(as_notices(NoticeKind.CODE, source.cell.doubts))
                     source.run.record.add_notices(as_notices(NoticeKind.ASSIGNMENT, said))
         for name, source in list(self._unassigned.items()):
             if source.clearings != source.cell.clearings():
                 del self._unassigned[name]
+        self.pending.forget_assigned()
+        self._set_aside()
+        self._cached = {each: source for each, source in self._cached.items() if self._is_in_use(each, source)}
 
-    def _take(self, source: _Source) -> None:
+    def _note_newer(self) -> None:
+        """Note the variables that cells have assigned or deleted while runs were to assign them."""
+        replaced = self.pending.take_replaced()
+        for source in self._running:
+            for name, address in source.variables.items() if source.assigns else ():
+                if name in replaced or self.pending.address(name) != address:
+                    source.cell.newer.add(name)
+
+    def _tell_other_runs(self, source: _Source, position: int, names: set[str]) -> None:
+        """Let a run's names overrule the runs that began before it. For later runs, they are the old values."""
+        for number, other in enumerate(self._running):
+            for name in other.variables.keys() & names if other.assigns else ():
+                if number < position and other.cell is not source.cell:
+                    other.cell.newer.add(name)
+                other.variables[name] = self.pending.address(name)
+
+    def _set_aside(self) -> None:
+        """Remove the variables that runs in progress are about to replace."""
+        awaited = {name for each in self._running for name in each.awaited()}
+        if any(name in self._variables for name in awaited):
+            # Functions on threads read the variables of the notebook. These stay, but cells still wait for them.
+            uses = [use for each in self._running for use in each.cell.outcome.uses.statements]
+            named = {name for use in uses for name in use.names}
+            awaited -= self._variables.keys() & used_by_functions(named, self._variables)
+        self.pending.set_aside(awaited)
+
+    def _is_in_use(self, execution: Execution, source: _Source) -> bool:
+        """Whether a variable still has its value from a run, changed in place or not."""
+        if source.clearings != source.cell.clearings() or execution is not execution.cell.latest:
+            return False
+        owners = {name: self.lineage.owner_of(name) for name in execution.steps if name in self._variables}
+        return any(owner is execution or (owner and owner.kind_of(name) == "change") for name, owner in owners.items())
+
+    def _take(self, source: _Source) -> set[str]:
+        """Take the names of a run that has ended. Return the variables of the notebook that it has replaced."""
         outcome = source.cell.outcome
         if source.run is not None and self.is_resumed(source.run):
-            return  # Its magic calls `assign_finished`.
+            return set()  # Its magic calls `assign_finished`.
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
                 outcome.finish(source.run._stored)
@@ -222,15 +341,11 @@ class CellNames:
             self._unassigned.pop(name, None)
         if source.cell.own_variables is not None:
             CellNames(source.cell.own_variables)._assign(source, observed)
-            return
+            return set()
         if source.cell.assigns:
-            self._assign(source, observed)
-            execution = self._execution_of(source)
-            has_failed = source.run is not None and source.run.status is not RunStatus.DONE
-            for name in execution.versions.keys() & self._variables.keys():
-                if not has_failed or id(self._variables[name]) != source.variables.get(name):
-                    self.lineage.note_assigned({name: execution})
-            return
+            replaced = self._assign(source, observed)
+            self._note_origins(source, replaced)
+            return replaced
         self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
         if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
             remedy = self._remedy(hidden[0], source)
@@ -238,6 +353,19 @@ class CellNames:
             has_only_items = all(source.cell.execution.kind_of(name) == "item" for name in hidden)
             say = terminal.say if has_only_items else terminal.warn
             say(f"The notebook keeps its old {listed(map(repr, hidden), 8)}. For the new value, {remedy}")
+        return set()
+
+    def _note_origins(self, source: _Source, replaced: Collection[str]) -> None:
+        """Note where the variables of a cell come from, after its run has assigned them."""
+        cell, run, execution = source.cell, source.run, self._execution_of(source)
+        has_failed = run is not None and run.status is not RunStatus.DONE
+        self.lineage.read_log()
+        for name in execution.versions.keys() - cell.newer:
+            if (name in self._variables or name in self.pending.remote) and (not has_failed or name in replaced):
+                self.lineage.note_assigned({name: execution})
+        cell.left = {name: (self.pending.address(name), self.lineage.owner_of(name)) for name in cell.outcome.names}
+        if run is not None and run.record.table.cache:
+            self._cached[execution] = source
 
     def assign_finished(self, run: Run, rest: Rest, variables: dict[str, Any]) -> None:
         """Assign the variables of the lines that have succeeded, so that the rest of their cell can follow."""
@@ -256,7 +384,7 @@ class CellNames:
         observed = observed_in(run, outcome, variables) if cell.assigns else None
         if observed is not None:
             _follow_seeds(observed, outcome, min(rest.lines))
-        final = outcome.variables(result_of, _linker(run, outcome, observed))[0]
+        final = outcome.variables(result_of, self._linker(_Source(cell, run, {}, None), observed))[0]
         attach_functions(final, outcome.uses, variables)
         for name, step in rest.versions.items():
             if not name.isidentifier():
@@ -280,22 +408,65 @@ class CellNames:
             return value is not source.cell.outcome.values[name]
         return not (callable(value) and source.is_named_like_function(name))
 
-    def _assign(self, source: _Source, observed: Observed | None) -> None:
-        run = source.run
-        if run is None:
-            return  # Its statements have run with the variables of the notebook.
-        outcome, withheld = source.cell.outcome, source.cell.withheld
-        causes: list[str] = []
+    def _final_values(
+        self, source: _Source, observed: Observed | None, names: Collection[str], causes: list[str]
+    ) -> tuple[dict[str, Any], list[str], list[str]]:
+        """Like `Outcome.variables`, but fetch only some results. `causes` receives why some are missing."""
+        run, outcome = source.run, source.cell.outcome
+        assert run is not None
+        # The new results of a rerun must share objects with the variables, and not with further copies of them.
+        kept = {
+            outcome.results[name][0].step: self._variables[name]
+            for name in (source.reused() - source.cell.newer) & self._variables.keys()
+            if len(outcome.results[name]) == 1 and not outcome.results[name][0].path
+        }
 
         def result_of(step: str) -> Any:
             try:
-                return run._stored(step)
+                return kept[StepName(step)] if step in kept else run._stored(step)
             except Exception as error:
                 causes.append(f"{type(error).__name__}: {error}")
                 raise
 
-        values, deleted, messages = outcome.variables(result_of, _linker(run, outcome, observed))
+        skipped = source.reused() & (self.pending.remote.keys() | source.cell.newer)
+        results = {name: places for name, places in outcome.results.items() if name in names and name not in skipped}
+        wanted = replace(outcome, results=results, deleted=outcome.deleted - (outcome.results.keys() - results.keys()))
+        values, deleted, messages = wanted.variables(result_of, self._linker(source, observed))
+        outcome.left_on_nodes = wanted.left_on_nodes
         messages += attach_functions(values, outcome.uses, self._variables)
+        return values, deleted, messages
+
+    def _linker(self, source: _Source, observed: Observed | None) -> Linker:
+        run, outcome = source.run, source.cell.outcome
+
+        def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
+            if run is None or observed is None:
+                return []
+            # A result that shares objects with that of an earlier run must get the notebook's own copy of it.
+            earlier = earlier_results(run, self._cells)
+            outcome.uses.variables |= {here: there for here, (_, there) in earlier.items()}
+            for name in (source.reused() - source.cell.newer) & self.pending.remote.keys():
+                value = self.pending.remote[name]
+                earlier[value.step] = value.run, value.step
+
+            def result_of(step: str) -> Any:
+                return kept_result(*earlier.get(step, (run, step)))
+
+            return Links(observed, values, final_steps(outcome), cache(result_of)).repair(deleted)
+
+        return link
+
+    def _assign(self, source: _Source, observed: Observed | None) -> set[str]:
+        """Assign the variables of a run, and return those that it has replaced."""
+        run, cell = source.run, source.cell
+        if run is None:
+            return set()  # Its statements have run with the variables of the notebook.
+        outcome, withheld, reused = cell.outcome, cell.withheld, source.reused()
+        far = None if cell.far_cluster is None or exit_of(run) is not None else cell.far_cluster()
+        groups = [] if far is None else names_left_remote(far, run, outcome, observed)
+        remote = {name: group for group in groups for name in group}
+        causes: list[str] = []
+        values, deleted, messages = self._final_values(source, observed, outcome.results.keys() - remote, causes)
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
         failed = _failed_lines(run)
         if early := self._withhold(source.cell, min(failed, default=None)):
@@ -304,21 +475,29 @@ class CellNames:
         at_exit = {} if (end := exit_of(run)) is None else variables_at(end, outcome, run._stored, self._variables)
         values |= at_exit
         missing = []
+        replaced: set[str] = set()
         for name in outcome.names:
-            if name in outcome.values and name not in withheld:
+            if name in reused or (name in outcome.values and name not in withheld):
                 continue
             if failed and outcome.names[name] >= min(failed) and name not in at_exit:
                 missing.append(name)
-            elif id(self._variables.get(name)) != source.variables[name]:
+            elif name in cell.newer or id(self._variables.get(name)) != source.variables[name]:
                 messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
-            elif name in values:
-                self._variables[name] = values[name]
+            elif name in values or name in deleted or name in remote:
+                replaced.add(name)
                 withheld.discard(name)
-            elif name in deleted:
-                self._variables.pop(name, None)
+                self.pending.remote.pop(name, None)
+                if name in values:
+                    self._variables[name] = values[name]
+                else:
+                    self._variables.pop(name, None)
             elif causes:
                 missing.append(name)
-        for name in {name for use in outcome.uses.statements for name in use.with_callbacks} & values.keys():
+        cell.taken |= replaced
+        for name in replaced & remote.keys():
+            fetch = partial(self._fetch, source, remote[name])
+            self.pending.remote[name] = RemoteValue(run, outcome.results[name][0].step, len(remote[name]) > 1, fetch)
+        for name in {name for use in outcome.uses.statements for name in use.with_callbacks} & replaced & values.keys():
             if self._variables.get(name) is values[name]:
                 self._variables[name] = with_notebook_functions(values[name], self._variables)
         if missing:
@@ -332,6 +511,31 @@ class CellNames:
         outcome.started = {}
         for message in messages:
             (terminal.warn if run.status is RunStatus.DONE else terminal.say)(message)
+        return replaced
+
+    def _fetch(self, source: _Source, group: Collection[str]) -> None:
+        """Assign some variables whose values have stayed on their nodes."""
+        run, remote = source.run, self.pending.remote
+        assert run is not None
+        causes: list[str] = []
+        observed = observed_in(run, source.cell.outcome, self._variables)
+        values, _, messages = self._final_values(source, observed, group, causes)
+        names = [name for name in group if name in remote and remote[name].run is run]
+        if lost := [name for name in names if name not in values]:
+            raise MagicError(
+                f"{lost[0]!r} has stayed on its node, and cannot be fetched. Run its cell again. "
+                f"{line(next(iter(causes + messages), ''), 300)}"
+            )
+        self.pending.bring_back()
+        for name in names:
+            del remote[name]
+            self._variables[name] = values[name]
+            if name in source.cell.left:
+                source.cell.left[name] = id(values[name]), source.cell.left[name][1]
+        self._tell_other_runs(source, 0, set(names))
+        self._set_aside()
+        for message in messages:
+            terminal.warn(message)
 
     def _restore(self, outcome: Outcome, names: Collection[str], addresses: Mapping[str, int]) -> None:
         """Give back their old values to variables that have only got a first version, such as `parts = []`."""
@@ -361,6 +565,65 @@ class CellNames:
 
     # --- in later cells ---
 
+    @property
+    def may_have_pending(self) -> bool:
+        """Whether `pending_names` may return any. Every cell asks this."""
+        return bool(self._running or self.pending.remote)
+
+    def pending_names(self) -> set[str]:
+        """Return the variables whose values are not in the notebook yet."""
+        return set(self.pending.remote).union(*[each.awaited() for each in self._running])
+
+    def provide(self, names: Collection[str]) -> None:
+        """Wait for those of some variables that are pending, and fetch their values.
+
+        Raises:
+            MagicError: If a value is gone from its node.
+            KeyboardInterrupt: If the wait was interrupted. The run continues.
+        """
+        self._wait_for(names)
+        for name in sorted(names):
+            if name in self.pending.remote and name not in self._variables:
+                self.pending.remote[name].fetch()
+
+    def _wait_for(self, names: Collection[str]) -> None:
+        # The latest run comes first. If it succeeds, the earlier ones no longer assign these names.
+        for source in self._running[::-1]:
+            if source.run is not None and (awaited := source.awaited().intersection(names)):
+                _Watched(source.run).wait(awaited)
+                self.update()
+
+    def _remote_values(self, names: Collection[str], remote: RemoteNames) -> dict[str, Any]:
+        """Provide the pending names of a workflow cell. Return stand-ins for those that need not be fetched."""
+        late = used_by_functions(names, self._variables)
+        self.provide(self.pending_names() if ANY in late else late)
+        self._wait_for(names)
+        found = {}
+        for name in sorted(self.pending.remote.keys() & names - self._variables.keys()):
+            value = self.pending.remote.get(name)
+            if value is not None and not value.is_shared:
+                found[name] = remote.stand_in(name, value.run, value.step, partial(self._provided, name))
+            if found.get(name) is None:
+                found[name] = self._provided(name)
+        return found
+
+    def _provided(self, name: str) -> Any:
+        self.provide([name])
+        return self._variables[name]
+
+    def _note_cached(self, names: Iterable[str], used: UsedResults) -> None:
+        """Add the cached results that some variables come from, directly or not."""
+        self.lineage.read_log()
+        inputs = [(name, owner) for name in sorted(names) if (owner := self.lineage.owner_of(name)) is not None]
+        seen = set(inputs)
+        for name, execution in inputs:
+            source = self._cached.get(execution)
+            if source is not None and source.run is not None and name in execution.versions.keys() & execution.steps:
+                used.add(source.run, execution.steps[name])
+            new = [each for each in execution.inputs if each not in seen]
+            seen.update(new)
+            inputs += new
+
     def values_for(self, mentioned: Mentioned, used: UsedResults, remote: RemoteNames) -> dict[str, Any]:
         """Return the values that a cell needs from earlier ones. A variable of the notebook takes precedence.
 
@@ -371,7 +634,9 @@ class CellNames:
         Raises:
             MagicError: If an earlier cell has such a name, but no result for it.
         """
-        found: dict[str, Any] = {}
+        found = self._remote_values(mentioned.read, remote) if self.may_have_pending else {}
+        if self._cached:
+            self._note_cached(mentioned.read & (self._variables.keys() | found), used)
         assigned = mentioned.assigned
         for name in sorted(mentioned.read):
             source = self._source_of(name)
@@ -406,7 +671,7 @@ class CellNames:
         return {name: execution for name, execution in found.items() if not execution.is_replaced(name)}
 
     def _source_of(self, name: str) -> _Source | None:
-        running = [each for each in self._running if name in each.cell.outcome.names]
+        running = [each for each in self._running if name in each.cell.outcome.names and not each.assigns]
         return running[-1] if running else self._unassigned.get(name)
 
     def _value(self, name: str, source: _Source, used: UsedResults, remote: RemoteNames) -> dict[str, Any]:
@@ -419,7 +684,7 @@ class CellNames:
         step = outcome.results[name][-1].step
         place, *others = outcome.results[name]
         try:
-            stand_in = None if others or place.path else remote.stand_in(name, run, step)
+            stand_in = None if others or place.path else remote.stand_in(name, run, step, lambda: run[step])
             if stand_in is None:
                 run[place.step]
         except Exception as error:  # noqa: BLE001  # It can be the exception of the step.
@@ -434,6 +699,9 @@ class CellNames:
     def explain(self, error: BaseException | None) -> None:
         """Say how to get a step, if an error is the NameError for it."""
         found = _UNDEFINED.match(str(error)) if type(error) is NameError else None
+        if found and found[1] in self.pending_names():
+            terminal.say(f"The value of {found[1]!r} is not in the notebook yet. To get it, name it in the cell")
+            return
         if not found or (source := self._source_of(found[1])) is None:
             return
         name = found[1]
@@ -443,23 +711,12 @@ class CellNames:
         terminal.say(f"{name!r} belongs to a workflow cell, and is not a variable. To use it, {remedy}")
 
     def _remedy(self, name: str, source: _Source) -> str:
-        if source.cell.assigns:
-            return "wait for the run with %mpreg wait"
         remedy = "remove --no-assign from %%mpreg_workflow"
         if source.run is None:
             return remedy
         if variable := variable_of(source.run, self._variables):
             return f"write {item_of(variable, name)}, or {remedy}"
         return f"{remedy}, or add -o run and write {item_of('run', name)}"
-
-
-def _linker(run: Run, outcome: Outcome, observed: Observed | None) -> Linker:
-    def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
-        if observed is None:
-            return []
-        return Links(observed, values, final_steps(outcome), cache(partial(kept_result, run))).repair(deleted)
-
-    return link
 
 
 def _follow_seeds(observed: Observed, outcome: Outcome, failed_line: int | None) -> None:

@@ -1,4 +1,4 @@
-"""Lets a cell use the names of earlier cells without fetching their results from the workers of Dask.
+"""Leaves the large results of a cell on another machine, and lets later cells use them without fetching them.
 
 How a cell is read depends on the types of its variables. So it is read with an empty value of the same type. If it only
 passes the variable to steps, these get a reference. Otherwise, the result is fetched, and the cell is read again.
@@ -6,14 +6,110 @@ passes the variable to steps, these get a reference. Otherwise, the result is fe
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any
 
 from mpreg_lab.cells.workflows.notation import Draft
+from mpreg_lab.cells.workflows.observed import Observed
+from mpreg_lab.cells.workflows.outcome import Outcome
+from mpreg_lab.cells.workflows.uses import Holder
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.errors import MpregError
 from mpreg_lab.stages.splitter import Splitter
+from mpreg_lab.types import StepName
+from mpreg_lab.workflow.plan import EARLIER_RESULT
+from mpreg_lab.workflow.steps.names import line_of
+
+_LARGE_BYTES = 250_000
+"""A smaller result becomes a variable at once. It crosses a link of 100 Mbit/s in 20 ms."""
+_SAMPLE = 8
+"""So many items stand for a fan-out whose size is unknown."""
+
+
+def names_left_remote(cluster: BaseCluster, run: Run, outcome: Outcome, observed: Observed | None) -> list[list[str]]:
+    """Return the variables of a run on another machine that need not be fetched, in groups that share objects.
+
+    A variable that shares objects with a value in the notebook must be fetched, or it would miss changes of that value.
+    """
+    if run.workflow.keep != "all":
+        return []
+    large = {name for name, places in outcome.results.items() if len(places) == 1 and not places[0].path}
+    large -= {name for use in outcome.uses.statements for name in use.with_callbacks}
+    sizes = _remote_bytes(cluster, run, {outcome.results[name][0].step for name in large})
+    large = {name for name in large if sizes.get(outcome.results[name][0].step, 0) >= _LARGE_BYTES}
+    if not large:
+        return []
+    groups: dict[Holder, set[Holder]] = {}
+    for first, second in _sharing(outcome, observed):
+        joined = groups.get(first, {first}) | groups.get(second, {second})
+        groups |= dict.fromkeys(joined, joined)
+    names_of: dict[Holder, list[str]] = {}
+    for name, places in outcome.results.items():
+        for place in places:
+            names_of.setdefault(("step", place.step), []).append(name)
+    found = []
+    for name in sorted(large):
+        holder = "step", outcome.results[name][0].step
+        holders = groups.get(holder, {holder})
+        names = sorted({other for each in holders for other in names_of.get(each, ())})
+        is_own = all(kind == "step" and step in outcome.uses.groups for kind, step in holders)
+        if is_own and large.issuperset(names) and name == names[0]:
+            found.append(names)
+    return found
+
+
+def _remote_bytes(cluster: BaseCluster, run: Run, names: Iterable[StepName]) -> dict[StepName, float]:
+    """Return how much the notebook would fetch for each step or fan-out that has succeeded."""
+    record = run.record
+    sizes: dict[StepName, float] = {}
+    samples: list[tuple[StepName, StepName, float]] = []
+    for name in names:
+        members = record.members(name)
+        if all(each in record.steps and record.steps[each].status.succeeded for each in members):
+            remote = {each: record.steps[each].usage.out_bytes for each in members if each not in run._arrived.payloads}
+            sizes[name] = sum(filter(None, remote.values()))
+            # A node only knows the size of a result that it has packed.
+            unknown = [each for each, size in remote.items() if size is None and sizes[name] < _LARGE_BYTES]
+            samples += [(name, each, max(1, len(unknown) / _SAMPLE)) for each in unknown[:_SAMPLE]]
+    measured = cluster._result_bytes(run, [step for _, step, _ in samples]) if samples else []
+    for (name, _, weight), size in zip(samples, measured, strict=True):
+        sizes[name] += weight * size
+    return sizes
+
+
+def _sharing(outcome: Outcome, observed: Observed | None) -> Iterable[tuple[Holder, Holder]]:
+    """Yield the pairs of values that may share objects."""
+
+    def holder_of(name: str) -> Holder:
+        return ("step", outcome.results[name][-1].step) if name in outcome.results else ("variable", name)
+
+    for view in outcome.views:
+        yield from ((holder_of(name), holder_of(whole)) for name in view.names for whole in view.wholes)
+    if observed is None:
+        return
+    for step, link in observed.links():
+        result = observed.result_at(step, link.in_result).holder
+        yield from ((result, source.holder) for source in observed.sources(step, link.slot, link.in_argument))
+    for step, findings in observed.findings.items():
+        for slot in {str(changed.slot) for found in findings for changed in found.arguments}:
+            if slot in observed.variables and observed.argument(step, slot) is observed.variables[slot]:
+                yield holder_of(slot), ("variable", slot)
+
+
+def earlier_results(run: Run, runs: Iterable[Run]) -> dict[str, tuple[Run, str]]:
+    """Return the steps and fan-outs of other runs that a run has used, by the names that it has for them."""
+    if not run.inputs:
+        return {}
+    by_id = {each.id: each for each in runs}
+    functions = dict(zip(run.record.table.names, run.record.table.functions, strict=True))
+    found: dict[str, tuple[Run, str]] = {}
+    for here, (run_id, there) in run.inputs.items():
+        if run_id in by_id and functions.get(here) == EARLIER_RESULT:
+            name = line_of(here)
+            found[name] = by_id[run_id], there if name == here else line_of(there)
+    return found
 
 
 class RemoteNames:
@@ -26,8 +122,14 @@ class RemoteNames:
     def __init__(self, cluster: Callable[[], object]) -> None:
         self._cluster = cluster
         self._results: dict[str, tuple[Run, str]] = {}
+        self._fetch: dict[str, Callable[[], Any]] = {}
 
-    def stand_in(self, name: str, run: Run, step: str) -> Any:
+    @property
+    def names(self) -> frozenset[str]:
+        """The names for which the cell has stand-ins or references."""
+        return frozenset(self._results)
+
+    def stand_in(self, name: str, run: Run, step: str, fetch: Callable[[], Any]) -> Any:
         """Return what stands for a step or fan-out while the cell is read. None: its result must be fetched."""
         empty_copies = None
         with suppress(MpregError):  # The magic reports an unknown cluster, if it needs one.
@@ -40,6 +142,7 @@ class RemoteNames:
         if (copies := empty_copies(run, members)) is None:
             return None
         self._results[name] = run, step
+        self._fetch[name] = fetch
         return copies[0] if run.record.group(step) is None else copies
 
     def parse(self, parse: Callable[[], tuple[Draft, Splitter]], values: dict[str, Any]) -> tuple[Draft, Splitter]:
@@ -55,5 +158,5 @@ class RemoteNames:
                 values.update({name: run.ref(step) for name, (run, step) in self._results.items()})
                 return draft, splitter
             for name in needed:
-                run, step = self._results.pop(name)
-                values[name] = run[step]
+                del self._results[name]
+                values[name] = self._fetch[name]()

@@ -110,7 +110,7 @@ class _Evaluator:
         assigns = options.assign and not options.is_dry
         if assigns and not cell.has_own_variables:
             # Functions of the cell get the global variables of the notebook, so what they use must be there too.
-            cell.variables.update(read.earlier)
+            cell.variables.update({name: value for name, value in read.earlier.items() if name not in read.remote})
             taken = {name: source for name, source in read.origins.items() if name in read.earlier}
             cell_names(cell.variables).lineage.note_assigned(taken)
         waits = not (options.detach or options.is_dry)

@@ -130,6 +130,8 @@ class ReadCell(NamedTuple):
     origins: dict[str, Execution]
     """Where the names come from that it uses from other cells."""
     used: UsedResults
+    remote: Collection[str] = ()
+    """The names in `earlier` that have references in place of values."""
 
     @property
     def flow(self) -> Flow:
@@ -151,8 +153,7 @@ def read_quietly(cell: WorkflowCell) -> ReadCell | None:
     import_ahead(cell.text, variables)
     mentioned = names_of_cell(cell.text, variables)
     used = UsedResults()
-    needs_values = options.assign or options.threads
-    remote = RemoteNames(lambda: None if needs_values else running_cluster(options.notebook, options.cluster))
+    remote = RemoteNames(lambda: None if options.threads else running_cluster(options.notebook, options.cluster))
     earlier = cell_names(variables).values_for(mentioned, used, remote)
     origins = cell_names(variables).origins(mentioned.read, earlier)
     if cell.has_own_variables:
@@ -165,7 +166,7 @@ def read_quietly(cell: WorkflowCell) -> ReadCell | None:
     draft, splitter = remote.parse(partial(_translate, cell, earlier, cluster), earlier)
     if draft.is_empty:
         return None
-    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used)
+    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used, remote.names)
 
 
 def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:

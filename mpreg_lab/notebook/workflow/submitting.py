@@ -14,6 +14,7 @@ from mpreg_lab import terminal
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import UnserialisableArgumentError
@@ -165,6 +166,8 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     early = (mentioned.assigned & mentioned.read) - read.earlier.keys()
     noted = BuiltCell(built.outcome, cell.options.assign, history, execution, cell.doubts, cell.outdated)
     noted.uncertain = early & mentioned.uncertain
+    if cell.continues is None and isinstance(built.cluster, BaseCluster) and built.cluster._is_far:
+        noted.far_cluster = weakref.ref(built.cluster)
     noted.own_variables = cell.variables if cell.has_own_variables else None
     return noted
 

@@ -114,7 +114,7 @@ def test_a_value_that_cannot_move_stays_readable_and_is_named(notebook, monkeypa
     monkeypatch.setattr(disk, "_RESERVE_BYTES", 1 << 62)
 
     assert notebook("del small") == ""
-    assert "About 8 MB of the deleted values stay in memory" in notebook("del raw")
+    assert "About 8 MB of the deleted or replaced values stay in memory" in notebook("del raw")
     assert run["raw"].sum() == 1_000_000
 
 

@@ -26,3 +26,8 @@ def empty_copy(result: Payload) -> Any:
             found = result.fingerprint()
             return None if found.references or found.unknown or not found.libraries <= _OF_DATA else kind()
     return None
+
+
+def empty_copy_of(value: object) -> Any:
+    """Same as `empty_copy`, as the function of a step."""
+    return empty_copy(Payload(value))
