@@ -45,7 +45,8 @@ from mpreg_lab.workflow.steps.left_states import restore_state
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 from .cell_log import log_of
-from .executions import Execution
+from .changed_inputs import ask_cache
+from .executions import Execution, upstream
 from .lineage import Lineage
 from .pending_names import PendingNames, RemoteValue
 from .remote_names import RemoteNames, earlier_results, names_left_remote
@@ -611,18 +612,19 @@ class CellNames:
         self.provide([name])
         return self._variables[name]
 
-    def _note_cached(self, names: Iterable[str], used: UsedResults) -> None:
-        """Add the cached results that some variables come from, directly or not."""
-        self.lineage.read_log()
-        inputs = [(name, owner) for name in sorted(names) if (owner := self.lineage.owner_of(name)) is not None]
-        seen = set(inputs)
-        for name, execution in inputs:
-            source = self._cached.get(execution)
-            if source is not None and source.run is not None and name in execution.versions.keys() & execution.steps:
-                used.add(source.run, execution.steps[name])
-            new = [each for each in execution.inputs if each not in seen]
-            seen.update(new)
-            inputs += new
+    def _check_cached(self, names: Iterable[str]) -> None:
+        """Let the cache tell the lineage whether the results are outdated that some variables come from."""
+        lineage = self.lineage
+        lineage.read_log()
+        owners = {owner for name in names if (owner := lineage.owner_of(name)) is not None}
+        above = {cell for owner in owners for cell in upstream(owner)}
+
+        def has_other_inputs(execution: Execution) -> bool:
+            return any(lineage.owner_of(name) is not origin for name, origin in execution.inputs)
+
+        # A lookup hashes all arguments, so the cells further up need a reason.
+        doubted = [each for each in self._cached if each in owners or (each.cell in above and has_other_inputs(each))]
+        ask_cache(lineage, list(filter(lineage.can_ask_cache, doubted)), self._variables)
 
     def values_for(self, mentioned: Mentioned, used: UsedResults, remote: RemoteNames) -> dict[str, Any]:
         """Return the values that a cell needs from earlier ones. A variable of the notebook takes precedence.
@@ -636,7 +638,7 @@ class CellNames:
         """
         found = self._remote_values(mentioned.read, remote) if self.may_have_pending else {}
         if self._cached:
-            self._note_cached(mentioned.read & (self._variables.keys() | found), used)
+            self._check_cached(mentioned.read & (self._variables.keys() | found))
         assigned = mentioned.assigned
         for name in sorted(mentioned.read):
             source = self._source_of(name)

@@ -31,14 +31,14 @@ def check_cells(lineage: Lineage, cells: Iterable[Cell], variables: Mapping[str,
         path = "" if files is None else files.touched()
         if path or execution.touched or not only_files or (files is not None and not files.is_complete):
             touched[execution] = path
-    for execution in _ask_cache(lineage, [each for each in touched if lineage.can_ask_cache(each)], variables):
+    for execution in ask_cache(lineage, [each for each in touched if lineage.can_ask_cache(each)], variables):
         if touched[execution] and execution.files is not None and not execution.changes:
             execution.files.accept()
         touched[execution] = ""
     lineage.note_touched(touched)
 
 
-def _ask_cache(lineage: Lineage, executions: list[Execution], variables: Mapping[str, object]) -> list[Execution]:
+def ask_cache(lineage: Lineage, executions: list[Execution], variables: Mapping[str, object]) -> list[Execution]:
     """Look up the results of some executions. Return those whose runs were available for that."""
     asked = []
     for cluster in running_clusters() if executions else ():

@@ -222,7 +222,7 @@ def _parts_of(value: Any) -> Iterable[object]:
         return value.__closure__, value.__defaults__, value.__kwdefaults__, vars(value)
     if issubclass(kind, type):
         is_own = not is_library(module_of(value))
-        return chain(tuple(vars(value).values()), value.__bases__) if is_own else ()
+        return chain(vars(value).copy().values(), value.__bases__) if is_own else ()
     if issubclass(kind, ModuleType | CodeType | FrameType):
         return ()
     if module_of(kind).partition(".")[0] in _OF_PROGRAM and not callable(value):

@@ -66,7 +66,7 @@ def test_a_detached_run_assigns_after_its_end_and_keeps_newer_values(shell):
     run(shell, "import threading\ngo = threading.Event()\ndef slow(): return go.wait(30)")
     run(shell, "%%mpreg --assign --detach -o run\na = slow()\nb = load()")
 
-    assert "%mpreg wait" in said(shell, "a")
+    assert "a" not in shell.user_ns
     assert "'b' is not assigned" in said(shell, "b = 7\ngo.set()\nrun.wait();")
     assert run(shell, "a, b") == (True, 7)
 
