@@ -152,6 +152,7 @@ class Rules:
         needs: Why statements among these must, by their lines. All passes add to it.
         refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
+        is_placed: See `Source`.
     """
 
     assigns: bool
@@ -162,6 +163,7 @@ class Rules:
     reason: str = ""
     stated: Sequence[Stated] = ()
     may_be_cached: bool = True
+    is_placed: Callable[[str], bool] | None = None
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
 
@@ -595,15 +597,18 @@ class Flow:
     def _are_changed_here(self, statement: Statement, names: Sequence[str]) -> bool:
         """Whether the notebook changes some variables itself, before the run, and no step can notice that.
 
-        It reads the iterator of a fan-out. It also evaluates the argument in `fit(queue.pop()) | retries(2)`. Without
-        options or a function of the cluster, such a line is a block, which keeps the order in any case.
+        It advances generators, and the iterator of a fan-out. It also evaluates the argument in
+        `fit(queue.pop()) | retries(2)`. If the call needs no step of its own, the line is a block instead.
         """
         sent = self._sent_names(statement)
         if sent is None or any(name in self.latest for name in names):
             return False
         if not (self._on_nodes | self._with_globals(sent)).isdisjoint(names):
             return False
-        if statement.written.options or self.calls_registered(statement):
+        is_placed = self.rules.is_placed is not None and any(map(self.rules.is_placed, statement.effects.reads))
+        if is_placed or statement.written.options or self.calls_registered(statement):
+            return True
+        if all(has(self._before(name), Trait.ITERATOR) and has(self._before(name), Trait.LOCAL) for name in names):
             return True
         match vars(statement.node)["value"]:
             case ast.ListComp(generators=[loop]) | ast.DictComp(generators=[loop]):

@@ -40,6 +40,7 @@ class Written:
     Attributes:
         node: The statement without its options.
         options: The operators and operands that follow its call, the call of its fan-out, or the `append` of its loop.
+        has_outer_options: Whether they follow its whole value, also if that is a dict comprehension.
         after: Its option `after`, which is not among these.
         inner_options: The options of the lines in its body, if it is another `for` loop.
         has_value: Whether a notebook shows its value.
@@ -61,6 +62,7 @@ class Written:
     start: ast.stmt | None = None
     collects: tuple[str, ast.ListComp] | None = None
     after: Stated | None = None
+    has_outer_options: bool = False
     inner_options: dict[ast.stmt, Options] = field(default_factory=dict)
 
     @property
@@ -94,7 +96,8 @@ def statements_of(source: Source, namespace: Mapping[str, object]) -> list[Writt
             owner, place = call_place(node)
             call, written.options = _split_options(getattr(owner, place), namespace, assigned)
             setattr(owner, place, call)
-            if written.options and owner is node and isinstance(node.value, ast.ListComp):
+            written.has_outer_options = bool(written.options) and owner is node
+            if written.has_outer_options and isinstance(node.value, ast.ListComp):
                 message = "@ and | belong to the call, inside the brackets: [function(x) @ ... for x in xs]"
                 raise source.error(with_options(node.value, written.options), message)
         elif not isinstance(node, Definition | ast.ClassDef):

@@ -122,6 +122,7 @@ def translate(
         raise source.error(options[0][1], message)
     refuse_later_names(source, [each.node for each in written], stated)
     rules = Rules(assigns, unsendable, source.seeded, stated=stated, may_be_cached=source.may_be_cached)
+    rules.is_placed = source.is_placed
     if stays:
         flow = linked_flow(written, namespace, dataclasses.replace(rules, here=len(written), reason=stays))
     else:
@@ -430,8 +431,9 @@ class _Translation:
         return len(early) < len(inner) or any(Act.PRINTS in each.effects.acts for each in above)
 
     def _try_line(self, statement: Statement, node: ast.Assign | ast.Expr) -> bool:
-        owner, place = call_place(node)
-        setattr(owner, place, with_options(getattr(owner, place), copied_tree(statement.written.options)))
+        written = statement.written
+        owner, place = (node, "value") if written.has_outer_options else call_place(node)
+        setattr(owner, place, with_options(getattr(owner, place), copied_tree(written.options)))
         targets = {name: self._steps[version] for name, version in statement.outputs.items()}
         doubts = len(self._source.doubts)
         seen = self._seen([statement], statement.inputs)

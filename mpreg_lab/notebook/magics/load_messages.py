@@ -6,16 +6,11 @@ import ast
 import re
 from collections.abc import Collection, Iterator, Mapping
 from numbers import Number
-from types import BuiltinMethodType
 
-from mpreg_lab.notebook.clusters import has_only_threads
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
 from mpreg_lab.support import parsing
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.view.formats.style import line, listed
-from mpreg_lab.workflow.steps.attributes import attribute_of
-
-from .load_data import call_of
 
 _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomState"), ("torch", "Generator")}
 _GENERATORS |= {("faker", "Faker")}
@@ -49,10 +44,9 @@ def about_values(built: BuiltWorkflow, varied: Collection[str]) -> Iterator[str]
         return
     here = {(part.lineno, part.id) for call in nested for part in ast.walk(call.node) if isinstance(part, ast.Name)}
     outer = {name: read.cell.variables.get(name) for name in read.mentioned.read if name not in varied}
-    is_shared = has_only_threads(built.cluster)
     told: set[str] = set()
     for statement in statements:
-        for name in sorted(_advanced(statement, outer, is_shared=is_shared) - told):
+        for name in sorted(_advanced(statement, outer) - told):
             if (statement.lineno, name) not in here:
                 told.add(name)
                 yield (
@@ -66,12 +60,8 @@ def about_values(built: BuiltWorkflow, varied: Collection[str]) -> Iterator[str]
                 yield f"line {statement.lineno}: each request repeats this seed, and draws the same values. {_REMEDY}"
 
 
-def _advanced(statement: ast.stmt, outer: Mapping[str, object], *, is_shared: bool) -> set[str]:
-    """Return the variables of the notebook from whose copies a statement takes a next value.
-
-    Args:
-        is_shared: Whether the nodes are threads, which copy the object of a method unless that is built in.
-    """
+def _advanced(statement: ast.stmt, outer: Mapping[str, object]) -> set[str]:
+    """Return the variables of the notebook from whose copies a statement takes a next value."""
     found = {name for name in _names(statement) & outer.keys() if _has_position(outer[name])}
     for part in ast.walk(statement):
         match part:
@@ -81,10 +71,6 @@ def _advanced(statement: ast.stmt, outer: Mapping[str, object], *, is_shared: bo
                 found.add(name)
             case ast.Assign(targets=[ast.Name(id=name)], value=value) if isinstance(outer.get(name), Number):
                 found.update({name} & _names(value))
-    match call_of(statement):
-        case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr=method)) if is_shared and name in found:
-            if isinstance(attribute_of(outer.get(name), method), BuiltinMethodType):
-                found.remove(name)
     return found & outer.keys()
 
 

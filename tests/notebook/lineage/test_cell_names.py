@@ -7,7 +7,7 @@ import weakref
 import pytest
 from IPython.utils.capture import capture_output
 
-from mpreg_lab.errors import MagicError, NotationError, RoutingError
+from mpreg_lab.errors import MagicError, NotationError, RoutingError, UnknownFunctionError
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
 
@@ -116,7 +116,7 @@ def test_a_name_that_only_a_later_line_assigns_is_not_defined(shell, flag):
 @pytest.mark.parametrize("flag", ["--no-assign", "--assign"])
 def test_lines_that_need_each_other_continue_from_an_earlier_step(shell, flag):
     cell = f"%%mpreg -o run {flag}\nsize = level.bit_length()\nlevel = pow(size, 2)"
-    with pytest.raises(NotationError, match="name 'level' is not defined"):
+    with pytest.raises(UnknownFunctionError, match=r"level\.bit_length"):
         run(shell, cell)
     said(shell, "%%mpreg --no-assign\nlevel = int('x')")
     with pytest.raises(MagicError, match="'level' is a step of an earlier cell, but has no result"):

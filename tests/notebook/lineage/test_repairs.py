@@ -39,13 +39,13 @@ def test_a_mixed_result_is_outdated_until_the_rest_has_run_again(cells, flags):
 
     assert "price changed" in header(cells)[0]
     assert "outdated" in cells.plain("%mpreg graph")
-    assert "`price` changed" in cells.workflow("sum", "total = sum(prices.values())")[0]
+    assert "`price` changed" in cells.workflow("sum", "total = sum(prices.values())", "--no-assign")[0]
 
     cells.plain("%mpreg rerun run --from-outdated -o run")
 
     assert list(cells.shell.user_ns["run"]["prices"].values()) == [10, 20, 30]
     assert header(cells) == []
-    assert cells.workflow("sum", "total = sum(prices.values())") == []
+    assert cells.workflow("sum", "total = sum(prices.values())", "--no-assign") == []
     assert "outdated" not in cells.plain("%mpreg graph")
 
 

@@ -183,9 +183,9 @@ def test_a_draw_or_a_counter_that_gives_all_requests_one_value_is_named(shell, n
         ("key = next(ids)", True),
         ("n += 1\nkey = n", True),
         ("key = own.randrange(10**9)", True),
-        ("key = own.random()", False),
+        ("key = own.random()", True),
         ("key = rows.pop()['x']", True),
-        ("key = keys.pop()", False),
+        ("key = keys.pop()", True),
         ("random.seed(1)\nkey = random.random()", True),
         ("key = random.random()", False),
     ]:
@@ -197,11 +197,11 @@ def test_a_draw_or_a_counter_that_gives_all_requests_one_value_is_named(shell, n
 
 
 def test_no_advice_names_an_option_of_workflow_cells(shell, names):
-    run(shell, "def price(order): order['total'] = 1\norder = {}")
+    run(shell, "class Shop:\n    def price(self): return rate\nshop, rate = Shop(), 1")
 
-    _, shown = attempt(shell, f"{COUNTED} 1\nprice(order)")
+    _, shown = attempt(shell, f"{COUNTED} 1\nrate = abs(2)\nshop.price()")
 
-    assert "works on a copy of 'order'\n" in shown
+    assert "Pass the variable as an argument\n" in shown
     assert "-assign" not in shown
 
 

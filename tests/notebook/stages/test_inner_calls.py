@@ -75,13 +75,14 @@ def test_their_prints_and_warnings_appear_in_the_order_of_python(notebook):
 
     said = execute(notebook, "a = loud(0)\nresult = both(loud(loud(2)), loud(3))\nb = fit(old())")
 
-    assert "loud(3)" in notebook.user_ns["run"].record.steps
     assert [line for line in said.splitlines() if line.startswith("call")] == ["call 0", "call 2", "call 2", "call 3"]
     assert "old is old" in said
 
+    execute(notebook, "result = both(loud(2), loud(3))")
+    assert "loud(3)" in notebook.user_ns["run"].record.steps
     said = execute(notebook, "a = both(loud(1), fit(1))\nb = fit(round(loud(2)))\nc = fit(loud(3))")
 
-    assert list(notebook.user_ns["run"].record.steps) == ["fit(1)", "a", "b", "loud(3)", "c"]
+    assert list(notebook.user_ns["run"].record.steps) == ["fit(1)", "a", "b", "c"]
     assert [line for line in said.splitlines() if line.startswith("call")] == ["call 1", "call 2", "call 3"]
 
 
@@ -112,7 +113,7 @@ def test_a_call_that_changes_draws_or_writes_stays_in_the_notebook(notebook):
         define(notebook, SETUP)
         execute(notebook, cell)
         found = notebook.user_ns
-        assert list(found["run"].record.steps) == ["result"], cell
+        assert list(by_lines(found["run"].record).steps) == ["result"], cell
         assert describe((found["run"]["result"], found["calls"])) == describe((expected["result"], expected["calls"]))
 
 

@@ -48,7 +48,6 @@ def test_the_run_has_the_values_of_python_and_no_warning(notebook, flags):
         "rng = np.random.default_rng(1)\na = rng.normal(size=2)": "rng.normal()",
         "model = Ridge()\nscores = [model.fit(X, [n, 0, 1]).score(X, prices) for n in range(2)]": "model.coef_",
         "rows = sorted(prices)\nn = counted(rows)": "rows",
-        "old = net(RATE)\nRATE = net(100)": "old",
     }
 
     for cell, look in cells.items():
@@ -142,6 +141,13 @@ def test_an_iterator_that_a_line_uses_up_is_empty_in_a_later_cell(notebook, flag
         assert "copy" not in said
         execute(notebook, "rest = list(pairs)", flags)
         assert notebook.user_ns["run"]["rest"] == []
+
+
+@FLAGS
+def test_a_name_means_the_variable_of_the_notebook_and_not_a_step_further_down(notebook, flags):
+    execute(notebook, "old = net(RATE)\nRATE = net(100)", flags)
+
+    assert (notebook.user_ns["run"]["old"], notebook.user_ns["run"]["RATE"]) == (2, 99)
 
 
 def test_a_fan_out_over_an_iterator_of_the_notebook_has_its_steps_and_uses_it_up(notebook):

@@ -86,7 +86,13 @@ CELLS = [
     ("x = square(3)\ny = version(x)\nstore.save(y)", [2]),
     ("options = store.options\noptions['mode'] = str(square(2))\nstore.save(dict(store.options))", []),
     ("lock = operator.attrgetter('lock')(store)\nfree = not lock.locked()\nx = square(2)\nstore.save((free, x))", [4]),
-    ("x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)", [2]),
+    (
+        "x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)",
+        {"--no-assign": [2], "--assign": [2, 4]},
+    ),
+        "x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)",
+        {"--no-assign": [2], "--assign": [2, 4]},
+    ),
 ]
 
 
@@ -103,6 +109,7 @@ def test_a_cell_does_what_python_does_and_its_other_lines_are_steps(notebook, te
     names = notebook.user_ns
     assert names["store"].saved == plain["store"].saved
     assert expected.stdout in shown.stdout
+    on_nodes = on_nodes[flags] if isinstance(on_nodes, dict) else on_nodes
     assert on_nodes is None or lines_of(notebook)[1] == on_nodes
     assert by_lines(names["run"].record).status == "done"
     new = {name for name in names.keys() - before - {"run"} if not name.startswith("_")}

@@ -129,7 +129,7 @@ def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(no
         (warning,) = said(notebook, f"used = tool()\nfound = {line}", "-o run")
 
         assert notebook.user_ns["run"]["found"] == expected
-        assert "runs before the lines above it" in warning
+        assert ("runs before the lines above it" if "|" in line else "the cell runs in the notebook") in warning
 
 
 def test_a_loop_that_only_appends_keeps_its_order_if_its_items_pass_on_one_file(notebook):
