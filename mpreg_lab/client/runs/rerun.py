@@ -51,6 +51,7 @@ class Rerun:
 
     Attributes:
         reuse: Decides which of the results that the options would keep are still current.
+        continues: Whether it completes the run, and was not asked to repeat steps that are current.
         fresh: The steps that run even if they are cached.
         timeout: That of the new run.
         change: Returns a workflow with other steps of the same names. None: they all stay.
@@ -72,6 +73,7 @@ class Rerun:
         self._owner = owner
         self._runs_outdated = from_outdated
         self._reuses = from_failed or from_outdated or from_step is not None
+        self.continues = self._reuses and from_step is None
         self.timeout = old.timeout if timeout is None else timeout
         self.fresh: tuple[StepName, ...] = ()
         self.change: Callable[[Any], Any] | None = None

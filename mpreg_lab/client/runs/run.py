@@ -148,6 +148,8 @@ class Run(SavedRun):
     """Whether its cell has made up for all steps that have failed. It then counts as done."""
     _returned_by_cell: tuple[str, ...] = ()
     """The results that an earlier run of its cell was to return. They are among the constants."""
+    _repeats_on_request = False
+    """Whether it is a rerun of all steps or from a step, and does not only make up for failed or outdated ones."""
     _has_moved_arguments = False
     """Whether its steps contain a `MovedArgument`."""
     _watch: Watch | None = None
@@ -807,6 +809,7 @@ class Run(SavedRun):
     def _take_over(self, rerun: Rerun, old: Run) -> None:
         """Take the text of the workflow from the run that this one repeats, and the origins of reused results."""
         self.cell = old.cell
+        self._repeats_on_request = not rerun.continues
         self._left_out = old._left_out
         self.constants = old.constants
         self._without_stages = old._without_stages

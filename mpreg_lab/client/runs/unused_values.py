@@ -1,7 +1,7 @@
 """Moves the large values of a finished run to disk, if the program has let go of them.
 
 The run stays whole: its results can be read, and its steps can run again. Arrays and tables come back as mappings of
-the file, which take no memory of their own. Other arguments are loaded whenever the steps are needed.
+the file, which take no memory of their own. The arguments of steps are loaded whenever the steps are needed.
 """
 
 from __future__ import annotations
@@ -93,9 +93,8 @@ class UnusedValues:
 
     def _moved_argument(self, run: Run, value: Any) -> Any:
         """Return what takes the place of an argument. That is the argument itself, unless it has moved."""
-        mapped = self._mapped_copy(value)
-        if mapped is not value or not self._is_worth_moving(value) or (payload := self._on_disk(value)) is None:
-            return mapped
+        if not self._is_worth_moving(value) or (payload := self._on_disk(value)) is None:
+            return value
         run._has_moved_arguments = True
         return self._arguments.setdefault(id(value), MovedArgument(payload))
 

@@ -1,7 +1,8 @@
 """What becomes of the names of a workflow cell: variables, or with `--no-assign` inputs of later such cells.
 
 A run assigns its names after its end, between cells. Until then they are pending: see `pending_names.py`. It never
-overwrites a variable that a later cell has assigned or deleted, and neither does its rerun.
+overwrites a variable that a later cell has assigned or deleted, and neither does a rerun of its failed steps. A rerun
+of all steps, or from a step, assigns what it computes, as running these lines again would.
 """
 
 from __future__ import annotations
@@ -108,12 +109,24 @@ class _Source(NamedTuple):
         run: None if the cell has no steps.
         variables: The ids of the notebook's variables with these names, when the run began.
         clearings: `BuiltCell.clearings` at that time.
+        overrules: The newer variables that it may replace nevertheless, because the user has asked for it since.
     """
 
     cell: BuiltCell
     run: Run | None
     variables: dict[str, int]
     clearings: int | None
+    overrules: set[str]
+
+    @property
+    def newer(self) -> set[str]:
+        """The variables that it must leave to later cells."""
+        return self.cell.newer - (self.overrules - self.reused())
+
+    def give_up(self, name: str) -> None:
+        """Note that a later cell has assigned or deleted a variable."""
+        self.cell.newer.add(name)
+        self.overrules.discard(name)
 
     @property
     def assigns(self) -> bool:
@@ -124,7 +137,7 @@ class _Source(NamedTuple):
         """Return the variables that its run may still assign or delete."""
         outcome = self.cell.outcome
         names = (outcome.results.keys() | outcome.deleted) - outcome.values.keys() if self.assigns else set()
-        return names - self.cell.newer - self.reused()
+        return names - self.newer - self.reused()
 
     def reused(self) -> set[str]:
         """Return the variables that an earlier run of its cell has assigned, if its run only reuses their results."""
@@ -216,7 +229,8 @@ class CellNames:
     def _add(self, cell: BuiltCell, run: Run | None) -> None:
         own = cell.own_variables
         ids = {name: self.pending.address(name) if own is None else id(own.get(name)) for name in cell.outcome.names}
-        self._running.append(_Source(cell, run, ids, cell.clearings()))
+        overrules = cell.newer.copy() if run is not None and run._repeats_on_request else set()
+        self._running.append(_Source(cell, run, ids, cell.clearings(), overrules))
         if run is not None:
             self._cells[run] = cell
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
@@ -293,14 +307,14 @@ class CellNames:
         for source in self._running:
             for name, address in source.variables.items() if source.assigns else ():
                 if name in replaced or self.pending.address(name) != address:
-                    source.cell.newer.add(name)
+                    source.give_up(name)
 
     def _tell_other_runs(self, source: _Source, position: int, names: set[str]) -> None:
         """Let a run's names overrule the runs that began before it. For later runs, they are the old values."""
         for number, other in enumerate(self._running):
             for name in other.variables.keys() & names if other.assigns else ():
                 if number < position and other.cell is not source.cell:
-                    other.cell.newer.add(name)
+                    other.give_up(name)
                 other.variables[name] = self.pending.address(name)
 
     def _set_aside(self) -> None:
@@ -385,7 +399,7 @@ class CellNames:
         observed = observed_in(run, outcome, variables) if cell.assigns else None
         if observed is not None:
             _follow_seeds(observed, outcome, min(rest.lines))
-        final = outcome.variables(result_of, self._linker(_Source(cell, run, {}, None), observed))[0]
+        final = outcome.variables(result_of, self._linker(_Source(cell, run, {}, None, set()), observed))[0]
         attach_functions(final, outcome.uses, variables)
         for name, step in rest.versions.items():
             if not name.isidentifier():
@@ -462,7 +476,7 @@ class CellNames:
         run, cell = source.run, source.cell
         if run is None:
             return set()  # Its statements have run with the variables of the notebook.
-        outcome, withheld, reused = cell.outcome, cell.withheld, source.reused()
+        outcome, withheld, reused, newer = cell.outcome, cell.withheld, source.reused(), source.newer
         far = None if cell.far_cluster is None or exit_of(run) is not None else cell.far_cluster()
         groups = [] if far is None else names_left_remote(far, run, outcome, observed)
         remote = {name: group for group in groups for name in group}
@@ -482,7 +496,7 @@ class CellNames:
                 continue
             if failed and outcome.names[name] >= min(failed) and name not in at_exit:
                 missing.append(name)
-            elif name in cell.newer or id(self._variables.get(name)) != source.variables[name]:
+            elif name in newer or id(self._variables.get(name)) != source.variables[name]:
                 messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
             elif name in values or name in deleted or name in remote:
                 replaced.add(name)
@@ -495,6 +509,7 @@ class CellNames:
             elif causes:
                 missing.append(name)
         cell.taken |= replaced
+        cell.newer -= replaced
         for name in replaced & remote.keys():
             fetch = partial(self._fetch, source, remote[name])
             self.pending.remote[name] = RemoteValue(run, outcome.results[name][0].step, len(remote[name]) > 1, fetch)

@@ -399,15 +399,16 @@ def test_the_items_and_options_of_stages_come_from_the_values_of_an_earlier_cell
     later = f"out = 0\nfor n in {head}:\n    x = score(n, rows){option}\n    out = out / 2 + x"
     cell("%%mpreg_workflow\n" + first)
     with remote.link.counting() as moved:
-        found = cell("%%mpreg_workflow -o run\n" + later, "run['out']")
+        found = cell("%%mpreg_workflow --no-assign -o run\n" + later, "run['out']")
     assert found == cell(first + later.replace(option, ""), "out")
     assert (sum(moved.values()) < MB) is stays
 
 
 def test_a_final_result_comes_to_the_notebook_and_is_not_sent_back_for_a_later_cell(remote, cell):
     with remote.link.counting() as moved:
-        cell("%%mpreg_workflow\none = load(33, 2_000_000)")
-        assert cell("%%mpreg_workflow -o run\nout = total(one)", "run['out'] == total(load(33, 2_000_000))")
+        cell("%%mpreg_workflow --no-assign\none = load(33, 2_000_000)")
+        later = "%%mpreg_workflow --no-assign -o run\nout = total(one)"
+        assert cell(later, "run['out'] == total(load(33, 2_000_000))")
     assert 2 * MB < sum(moved.values()) < 2.5 * MB
 
 

@@ -19,7 +19,7 @@ def failed(cells):
 
 
 @pytest.mark.usefixtures("failed")
-@pytest.mark.parametrize("flags", ["--from-failed", "", "--from-failed --detach"])
+@pytest.mark.parametrize("flags", ["--from-failed", "--from-outdated", "--from-failed --detach"])
 @pytest.mark.parametrize(
     ("later", "expected"),
     [
@@ -46,6 +46,10 @@ def test_a_rerun_leaves_the_objects_that_it_reuses_and_replaces_those_that_it_co
     cells("rows.append(5)")
     cells("%mpreg rerun run --from size -o run")
     assert cells("rows") == [3, 1, 5]
+
+    cells("rows = size = 'mine'")
+    cells("%mpreg rerun run --from size -o run")
+    assert cells("rows, size") == ("mine", 2)
 
     cells("def load():\n    return [7]")
     cells("%mpreg rerun run")

@@ -43,7 +43,7 @@ PASSES = [
     # the cell, its `total`, and the most readings and rebuildings in the notebook and on one node
     (READS, sum(range(5000)), (4, 0), (2, 1)),
     (MAKES, 5000, (0, 1), (1, 0)),
-    (CHANGES, 0, (4, 1), (3, 1)),
+    (CHANGES, 0, (5, 2), (3, 1)),  # One of each moves the replaced list from the run to disk.
     ("total = [count(birds, least) for least in range(8)]", list(range(5000, 4992, -1)), (4, 0), (2 * 8, 8)),
     ("total = [count_all(least) for least in range(8)]", list(range(5000, 4992, -1)), (4, 1), (4 + 2 * 8, 1)),
 ]
