@@ -477,6 +477,8 @@ class Flow:
             return ""
         path = ast.unparse(call.func)
         holder = path.partition(".")[0]
+        if [name.id for name in free_names(node)].count(holder) > 1:
+            return ""
         function = look_up(path, self._namespace)
         if function is None or _is_long(self._namespace[holder]) or not unsendable(self._namespace[holder], True):
             return ""

@@ -164,6 +164,7 @@ class LoadCell(NamedTuple):
     def _build(self, options: WorkflowOptions) -> tuple[AnyCluster, BuiltWorkflow, str]:
         """Return the cluster, the workflow, and the messages about the text, which are the same for each item."""
         cell = WorkflowCell(options, self.text)
+        cell.follows_seeds = False  # Each request would draw the same numbers.
         with cell.without_traceback():
             try:
                 with redirect_stdout(StringIO()) as messages:
@@ -171,8 +172,7 @@ class LoadCell(NamedTuple):
             except NotationError as error:
                 error.args = tuple([without_assign(each) if isinstance(each, str) else each for each in error.args])
                 raise
-            flow = None if read is None else read.draft.translation()[1].flow
-            if flow is not None and flow.rules.here:
+            if read is not None and (flow := read.flow).rules.here:
                 raise MagicError(
                     f"{MAGIC}: the cell cannot be repeated on the cluster, because {flow.rules.reason}. Create such a "
                     "value inside a function, or move the line to an earlier cell"

@@ -16,7 +16,7 @@ _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomSt
 _GENERATORS |= {("faker", "Faker")}
 _TAKES_ONE = ("pop", "popleft", "popitem")
 _REMEDY = "To give each request another value, use --each"
-_ASSIGN = re.compile(r",? or remove --no-assign\b[^.\n]*|\. [^.\n]*[Rr]emove --no-assign\b[^.\n]*")
+_ASSIGN = re.compile(r",? or remove --no-assign\b[^.\n]*|\. Remove --no-assign\b[^.\n]*")
 
 
 def without_assign(text: str) -> str:

@@ -55,6 +55,7 @@ class WorkflowCell:
     Attributes:
         ignores_options, replacements, whole_lines: See `parse`.
         needed: See `Resumption`.
+        follows_seeds: Whether its steps continue the seeded generators of the notebook.
         plain_lines: The lines that could be steps, but stay in the notebook. They raise their own errors, as steps do.
         continues: The cell of which it is a part. None: it is a whole cell.
     """
@@ -69,6 +70,7 @@ class WorkflowCell:
         self.replacements = Replacements()
         self.whole_lines = frozenset[int]()
         self.needed: Collection[str] = ()
+        self.follows_seeds = True
         self.plain_lines: set[int] = set()
         self.continues: BuiltCell | None = None
         self.began_at = runtime.time()
@@ -210,7 +212,7 @@ def _translate(
         stays=cell.stays,
         ignores_options=cell.ignores_options,
         defers_annotations=_defers_annotations(cell.variables, cell.text),
-        seeded=seeded_generators(namespace),
+        seeded=seeded_generators(namespace) if cell.follows_seeds else (),
         has_stages=True,
         may_be_cached=_may_be_cached(cell.options, cell.text),
         is_placed=is_placed if placements.places and not cell.options.threads else None,

@@ -25,7 +25,11 @@ def nap(x):
 def hashed(x): return hash(x)
 """
 ALERT = "results may differ from plain Python"
-COPY = "%%mpreg --no-assign\nseen.append(abs(1))\nprint('appended')"
+COPY = """%%mpreg
+import operator
+def hide(items): return len(operator.iadd(items, [0]))
+n = hide(seen)
+print('appended')"""
 
 
 @pytest.fixture(scope="module")
@@ -59,7 +63,7 @@ def test_a_warning_is_no_print_and_only_its_own_header_has_it(outputs_of):
     outputs = outputs_of(COPY)
 
     warnings = [each["data"]["text/plain"] for each in outputs if terminal.is_warning(each.get("data", {}))]
-    assert any("works on a copy of 'seen'" in text for text in warnings)
+    assert any("has changed a copy of 'seen'" in text for text in warnings)
     assert stream(outputs) == "appended\n"
     assert ALERT in html(outputs)
     assert ALERT not in html(outputs_of("%%mpreg\nsize = abs(1)"))
@@ -68,7 +72,7 @@ def test_a_warning_is_no_print_and_only_its_own_header_has_it(outputs_of):
 def test_a_cell_that_captures_its_output_gets_the_text(outputs_of):
     outputs_of(f"%%capture captured\n{COPY}")
 
-    assert "works on a copy of 'seen'" in stream(outputs_of("print(captured.stdout)"))
+    assert "has changed a copy of 'seen'" in stream(outputs_of("print(captured.stdout)"))
 
 
 def test_a_python_warning_is_in_the_header_unless_a_filter_ignores_it(outputs_of):

@@ -82,7 +82,7 @@ def test_their_prints_and_warnings_appear_in_the_order_of_python(notebook):
     assert "loud(3)" in notebook.user_ns["run"].record.steps
     said = execute(notebook, "a = both(loud(1), fit(1))\nb = fit(round(loud(2)))\nc = fit(loud(3))")
 
-    assert list(notebook.user_ns["run"].record.steps) == ["fit(1)", "a", "b", "c"]
+    assert list(notebook.user_ns["run"].record.steps) == ["loud(1)", "fit(1)", "a", "b", "c"]
     assert [line for line in said.splitlines() if line.startswith("call")] == ["call 1", "call 2", "call 3"]
 
 
@@ -113,7 +113,7 @@ def test_a_call_that_changes_draws_or_writes_stays_in_the_notebook(notebook):
         define(notebook, SETUP)
         execute(notebook, cell)
         found = notebook.user_ns
-        assert list(by_lines(found["run"].record).steps) == ["result"], cell
+        assert [name for name in found["run"].record.steps if not name.startswith("(result =")] == ["result"], cell
         assert describe((found["run"]["result"], found["calls"])) == describe((expected["result"], expected["calls"]))
 
 

@@ -90,9 +90,6 @@ CELLS = [
         "x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)",
         {"--no-assign": [2], "--assign": [2, 4]},
     ),
-        "x = square(2)\nup = np.frompyfunc(abs, 1, 1)\ny = square(up(x))\nstore.save(y)",
-        {"--no-assign": [2], "--assign": [2, 4]},
-    ),
 ]
 
 

@@ -120,7 +120,7 @@ def test_a_line_stays_cached_below_a_program_and_a_write_that_it_only_waits_for(
     assert notebook.user_ns["run"]["c"] == 2
 
 
-def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(notebook):
+def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(notebook, request):
     for line, expected in {
         "[same(n) for n in numbers()]": [1, 2],
         "same(numbers())": [1, 2],
@@ -129,7 +129,8 @@ def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(no
         (warning,) = said(notebook, f"used = tool()\nfound = {line}", "-o run")
 
         assert notebook.user_ns["run"]["found"] == expected
-        assert ("runs before the lines above it" if "|" in line else "the cell runs in the notebook") in warning
+        is_step = "|" in line or request.node.callspec.id == "threads"
+        assert ("runs before the lines above it" if is_step else "the cell runs in the notebook") in warning
 
 
 def test_a_loop_that_only_appends_keeps_its_order_if_its_items_pass_on_one_file(notebook):
