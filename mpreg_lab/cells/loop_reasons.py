@@ -53,6 +53,7 @@ class Cause(Enum):
     UNKNOWN_LIBRARY = "it uses {}, which may have side effects"
     UNKNOWN_METHOD = "{}() may have side effects"
     UNKNOWN_SOURCE = "the source code of {} is unknown"
+    CHANGES_ARGUMENT = "a line changes a value in its arguments"
     MANY_FUNCTIONS = "it calls more functions than can be examined"
     WITHOUT_OPTIONS = "{} in a line without options"
     PLOTS = "it draws a figure"

@@ -60,6 +60,7 @@ class Statement:
     Attributes:
         inputs: The version of each variable that it needs. None: the value is in the notebook.
         changed: The variables that it changes in place.
+        changed_early: Those that the notebook changes instead, when it evaluates the arguments before the run.
         foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
         reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
@@ -88,6 +89,7 @@ class Statement:
     inputs: dict[str, Version | None] = field(default_factory=dict)
     outputs: dict[str, Version] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
+    changed_early: list[str] = field(default_factory=list)
     foreseen: set[str] = field(default_factory=set)
     reached: dict[str, set[Object]] = field(default_factory=dict)
     late: set[str] = field(default_factory=set)
@@ -153,6 +155,7 @@ class Rules:
         refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
         is_placed: See `Source`.
+        never_early: The lines that must not have `changed_early`, because a block would get these variables.
     """
 
     assigns: bool
@@ -164,6 +167,7 @@ class Rules:
     stated: Sequence[Stated] = ()
     may_be_cached: bool = True
     is_placed: Callable[[str], bool] | None = None
+    never_early: set[int] = field(default_factory=set)
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
 
@@ -583,6 +587,7 @@ class Flow:
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.foreseen.update(seeing)
         if not seeing or self._are_changed_here(statement, seeing):
+            statement.changed_early = seeing
             return
         statement.changed = seeing
         statement.is_block = True
@@ -599,23 +604,18 @@ class Flow:
     def _are_changed_here(self, statement: Statement, names: Sequence[str]) -> bool:
         """Whether the notebook changes some variables itself, before the run, and no step can notice that.
 
-        It advances generators, and the iterator of a fan-out. It also evaluates the argument in
-        `fit(queue.pop()) | retries(2)`. If the call needs no step of its own, the line is a block instead.
+        It advances the iterators in arguments and loops. It makes other changes, as in
+        `fit(queue.pop()) | retries(2)`, only if the call needs a step of its own. Otherwise, the line is a block.
         """
         sent = self._sent_names(statement)
-        if sent is None or any(name in self.latest for name in names):
+        if sent is None or statement.node.lineno in self.rules.never_early or self.latest.keys() & names:
             return False
         if not (self._on_nodes | self._with_globals(sent)).isdisjoint(names):
             return False
         is_placed = self.rules.is_placed is not None and any(map(self.rules.is_placed, statement.effects.reads))
         if is_placed or statement.written.options or self.calls_registered(statement):
             return True
-        if all(has(self._before(name), Trait.ITERATOR) and has(self._before(name), Trait.LOCAL) for name in names):
-            return True
-        match vars(statement.node)["value"]:
-            case ast.ListComp(generators=[loop]) | ast.DictComp(generators=[loop]):
-                return [ast.unparse(loop.iter)] == names and has(self._before(names[0]), Trait.ITERATOR)
-        return False
+        return all(has(self._before(name), Trait.ITERATOR) for name in names)
 
     def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
         """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""

@@ -124,10 +124,18 @@ def translate(
     rules = Rules(assigns, unsendable, source.seeded, stated=stated, may_be_cached=source.may_be_cached)
     rules.is_placed = source.is_placed
     if stays:
-        flow = linked_flow(written, namespace, dataclasses.replace(rules, here=len(written), reason=stays))
-    else:
-        note_functions(written, namespace)
-        flow = flow_with_fan_outs(source, list(with_calls_apart(written, namespace)), namespace, rules)
+        rules.here, rules.reason = len(written), stays
+        return _cell_of(source, namespace, linked_flow(written, namespace, rules), earlier)
+    note_functions(written, namespace)
+    written = list(with_calls_apart(written, namespace))
+    while True:
+        before = len(rules.never_early)
+        cell = _cell_of(source, namespace, flow_with_fan_outs(source, written, namespace, rules), earlier)
+        if len(rules.never_early) == before:
+            return cell
+
+
+def _cell_of(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str]) -> Cell:
     keep_unsendable_calls(flow, namespace)
     while True:
         source.doubts[:] = flow.doubts
@@ -256,6 +264,7 @@ class _Translation:
             for version in each.inputs.values()
             if version and self._groups.of(version.maker) is not self._groups.of(each) and _is_straight(each.node)
         }
+        self._changing_early = [each for each in flow.steps if each.changed_early]
         self.cell = Cell(flow)
         self.cell.groups = self._groups.ordered
         outcome = self.cell.outcome
@@ -597,6 +606,10 @@ class _Translation:
         variables: Collection[str] = (),
     ) -> ast.expr:
         """Return the call in the notation that runs statements. The variables are those of a fan-out."""
+        received = set(inputs).union(*(each.late for each in group))
+        for each in self._changing_early:
+            if each.position >= group[0].position and not received.isdisjoint(each.changed_early):
+                self._flow.rules.never_early.add(each.node.lineno)
         functions = {name for each in group for name in each.detached}
         names = sorted(inputs.keys() - {*variables})
         definitions = [name for name in names if inputs[name] is None and self._is_definition(name)]

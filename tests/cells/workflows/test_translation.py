@@ -1048,6 +1048,7 @@ def test_a_refit_gives_the_result_of_python_wherever_its_model_comes_from(cluste
         "a = load()\nb = table().km.map(lambda k: a.append(k))\nx = len(a)",
         "n = remember(2)\nx = len(old)",
         "x = len(old)\nold = load()",
+        "import math\na = print(old.pop()) | retries(1)\nx = len(old)",
         "a = heavy(old)\nb = heavy([1], old.pop())\nx = a, b",
         "a = heavy([1], old.pop()) | retries(1)\nb = heavy(old)\nx = a, b",
         "a = repr(m.fit(matrix, [1, 2]).coef_)\nb = repr(m.fit(matrix, [3, 9]).coef_)\nx = a, b",

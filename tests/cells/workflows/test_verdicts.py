@@ -203,7 +203,7 @@ REFUSED = {
     "for row in rows:\n seen.append(f(row.pop('n'))) | retries(1)": "its items may change 'rows'",
 }
 ELSEWHERE = """
-NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS MANY_FUNCTIONS
+NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS CHANGES_ARGUMENT MANY_FUNCTIONS
 LOSES_OUTPUT LOCAL_FILES LOCAL_VARIABLE MAY_DRAW HAS_STATE LISTING UNDEFINED
 """
 """The causes that WHOLE lacks. The first line has other tests here, and the second needs values and a cluster."""
@@ -285,3 +285,9 @@ def test_a_loop_that_only_collects_says_why_it_is_no_fan_out(notebook, text):
 def test_options_are_refused_if_the_loop_is_no_fan_out(notebook, text):
     with pytest.raises(NotationError, match=f"this loop is one step, because {REFUSED[text]}"):
         parse(text, notebook, assigns=True, has_stages=True)
+
+
+def test_a_change_in_the_arguments_of_a_later_line_keeps_a_comprehension_whole(notebook):
+    text = "out = sum([g(x) for x in xs])\ny = f(xs.pop()) | retries(1)"
+
+    assert verdict_of(text, notebook, assigns=False).why_whole == "a line changes a value in its arguments"

@@ -366,6 +366,9 @@ class _Finder:
     def _check_line(self, verdict: Verdict) -> None:
         """Raise StaysWhole if a line would do something else on a node than the notation does."""
         statement, flow = verdict.statement, self._flow
+        later = (each for each in flow.steps if each.changed_early and each.position > statement.position)
+        if any(not (statement.inputs.keys() | statement.late).isdisjoint(each.changed_early) for each in later):
+            raise StaysWhole(Reason(Cause.CHANGES_ARGUMENT))
         if verdict.form == "fan-out":
             return
         if flow.calls_registered(statement) or flow.calls_async(statement):
