@@ -53,6 +53,7 @@ class Cause(Enum):
     UNKNOWN_LIBRARY = "it uses {}, which may have side effects"
     UNKNOWN_METHOD = "{}() may have side effects"
     UNKNOWN_SOURCE = "the source code of {} is unknown"
+    CHANGES_ARGUMENT = "a line changes a value in its arguments"
     MANY_FUNCTIONS = "it calls more functions than can be examined"
     WITHOUT_OPTIONS = "{} in a line without options"
     PLOTS = "it draws a figure"
@@ -71,7 +72,6 @@ class Cause(Enum):
     JOINED = "it is one step with line {}"
     LEFT_OUT = "results that it uses may be left out"
     OPTIONS_OF_STEP = "its options apply to the whole step"
-    CHANGES_ARGUMENT = "a line changes a value in its arguments"
     CALL_OF_CLUSTER = "only the cluster can make the call around it"
     WORK_AROUND = "the call around it has other work. Give the comprehension a line of its own"
 

@@ -58,6 +58,7 @@ class WorkflowCell:
     Attributes:
         ignores_options, replacements, whole_lines: See `parse`.
         needed: See `Resumption`.
+        follows_seeds: Whether its steps continue the seeded generators of the notebook.
         plain_lines: The lines that could be steps, but stay in the notebook. They raise their own errors, as steps do.
         continues: The cell of which it is a part. None: it is a whole cell.
     """
@@ -72,6 +73,7 @@ class WorkflowCell:
         self.replacements = Replacements()
         self.whole_lines = frozenset[int]()
         self.needed: Collection[str] = ()
+        self.follows_seeds = True
         self.plain_lines: set[int] = set()
         self.continues: BuiltCell | None = None
         self.began_at = runtime.time()
@@ -139,10 +141,12 @@ class ReadCell(NamedTuple):
     origins: dict[str, Execution]
     """Where the names come from that it uses from other cells."""
     used: UsedResults
+    remote: Collection[str] = ()
+    """The names in `earlier` that have references in place of values."""
 
     @property
-    def flow(self) -> Flow | None:
-        """See `Cell.flow`."""
+    def flow(self) -> Flow:
+        """The flow of its statements."""
         return self.draft.translation()[1].flow
 
 
@@ -160,8 +164,7 @@ def read_quietly(cell: WorkflowCell) -> ReadCell | None:
     import_ahead(cell.text, variables)
     mentioned = names_of_cell(cell.text, variables)
     used = UsedResults()
-    needs_values = options.assign or options.threads
-    remote = RemoteNames(lambda: None if needs_values else running_cluster(options.notebook, options.cluster))
+    remote = RemoteNames(lambda: None if options.threads else running_cluster(options.notebook, options.cluster))
     earlier = cell_names(variables).values_for(mentioned, used, remote)
     origins = cell_names(variables).origins(mentioned.read, earlier)
     if cell.has_own_variables:
@@ -174,7 +177,7 @@ def read_quietly(cell: WorkflowCell) -> ReadCell | None:
     draft, splitter = remote.parse(partial(_translate, cell, earlier, cluster), earlier)
     if draft.is_empty:
         return None
-    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used)
+    return ReadCell(cell, draft, splitter, cluster(), mentioned, earlier, origins, used, remote.names)
 
 
 def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
@@ -187,11 +190,6 @@ def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
 
 def say_doubts(read: ReadCell) -> None:
     """Show the doubts about the text of a cell."""
-    for name in cell_names(read.cell.variables).hidden_results(read.mentioned):
-        terminal.warn(
-            f"{name!r} is the step further down, and not the result of an earlier cell. To use that result, give the "
-            "step another name. Otherwise, move the step above the lines that use it"
-        )
     for doubt in read.splitter.doubts:
         if isinstance(doubt, SharedTable) and read.cell.options.jobs == 1:
             continue
@@ -224,7 +222,7 @@ def _translate(
         stays=cell.stays,
         ignores_options=cell.ignores_options,
         defers_annotations=_defers_annotations(cell.variables, cell.text),
-        seeded=seeded_generators(namespace),
+        seeded=seeded_generators(namespace) if cell.follows_seeds else (),
         has_stages=True,
         may_be_cached=_may_be_cached(cell.options, cell.text),
         is_placed=is_placed if placements.places and not cell.options.threads else None,

@@ -14,6 +14,7 @@ from mpreg_lab import terminal
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
+from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import UnserialisableArgumentError
@@ -132,7 +133,7 @@ def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) 
 def _builder_without_stages(built: BuiltWorkflow) -> Callable[[], Workflow] | None:
     """Return what builds the cell again for a script, if stages compute some of its arguments."""
     read, cell, options = built.read, built.read.cell, built.read.cell.options
-    if not built.rests.moved or not read.draft.has_only_steps:
+    if not built.rests.moved or not read.draft.is_notation:
         return None
     known = {**read.earlier, **cell.variables}
     used = {name: known[name] for name in read.mentioned.read & known.keys()}
@@ -167,11 +168,10 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     mentioned = read.mentioned
     early = (mentioned.assigned & mentioned.read) - read.earlier.keys()
-    # If an earlier cell has such a name, Python can run the cell too, and later cells continue from it.
-    own_steps = mentioned.further_down.difference(cell_names(cell.variables).hidden_results(mentioned))
-    out_of_order = (early - mentioned.uncertain) | own_steps
-    noted = BuiltCell(built.outcome, cell.options.assign, history, out_of_order, execution, cell.doubts, cell.outdated)
+    noted = BuiltCell(built.outcome, cell.options.assign, history, execution, cell.doubts, cell.outdated)
     noted.uncertain = early & mentioned.uncertain
+    if cell.continues is None and isinstance(built.cluster, BaseCluster) and built.cluster._is_far:
+        noted.far_cluster = weakref.ref(built.cluster)
     noted.own_variables = cell.variables if cell.has_own_variables else None
     return noted
 
