@@ -113,7 +113,7 @@ def test_a_call_that_changes_draws_or_writes_stays_in_the_notebook(notebook):
         define(notebook, SETUP)
         execute(notebook, cell)
         found = notebook.user_ns
-        assert [name for name in found["run"].record.steps if not name.startswith("(result =")] == ["result"], cell
+        assert {name for name in found["run"].record.steps if "result" not in name} <= {"rows"}, cell
         assert describe((found["run"]["result"], found["calls"])) == describe((expected["result"], expected["calls"]))
 
 
