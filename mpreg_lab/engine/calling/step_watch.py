@@ -60,6 +60,7 @@ from mpreg_lab.values.copies.copying import has_other_holders, owns_parts
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.workflow.review import NO_LINKS, WARNS
+from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.blocks import (
     ALIASES,
     GENERATORS,
@@ -343,10 +344,20 @@ def _running_line() -> str:
 def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any, **kwargs: Any) -> Any:
     compare = watch.note_arguments(args, kwargs)
     result = watch.call(watch, function, args, kwargs)
+    if type(result) not in ATOMS:
+        _give_to_notebook(result)
     if compare is not None:
         is_held = has_other_holders(result)
         compare(result, is_held)
     return result
+
+
+def _give_to_notebook(result: Any) -> None:
+    """Correct the module of a type from a call such as `namedtuple(...)`, which takes that of its caller."""
+    is_type = issubclass(type(result), type) or package_of(type(result)) in ("typing", "typing_extensions")
+    if is_type and attribute_of(result, "__module__") == __name__:
+        with suppress(AttributeError):  # That of a TypeAliasType is read-only.
+            result.__module__ = "__main__"
 
 
 @wrapper
