@@ -25,7 +25,7 @@ from mpreg_lab.libraries.calls import Certainty, change_by_method
 from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.comparing.object_parts import parts_of
-from mpreg_lab.values.comparing.sharing import occurrences_in
+from mpreg_lab.values.comparing.sharing import is_drawing, occurrences_in
 from mpreg_lab.values.inspection.frontend import is_of_kernel
 from mpreg_lab.values.inspection.identity_tests import is_marker
 from mpreg_lab.values.inspection.moved_code import line_in_file
@@ -412,7 +412,7 @@ class Existing:
                 made.traits.add(Trait.LOG)
         if is_local(real) or catalog.of_widgets(f"{package}."):
             made.traits.add(Trait.LOCAL)
-        if defines(kind, "get_figure") or defines(kind, "savefig"):
+        if is_drawing(kind):
             made.traits |= {Trait.FIGURE, Trait.LOCAL}
             return
         if not catalog.is_familiar(package) and not _is_own(kind):
@@ -436,7 +436,7 @@ class Existing:
                 made.hold(name, self.value(inner))
 
     def _inside(self, real: Any, depth: int, outer: tuple[str, ...] = ()) -> Iterator[tuple[Any, tuple[str, ...]]]:
-        """Yield the variables, models and code of the user in a value, each with the callable attributes on its way."""
+        """Yield the variables, models, figures and own code in a value, with the callable attributes on their way."""
         if type(real) is functools.partial:
             parts = [(("item", position), part) for position, part in enumerate((real.func, *real.args))]
         elif issubclass(type(real), type | ModuleType):
@@ -446,10 +446,10 @@ class Existing:
         for (how, name), inner in parts:
             kind = type(inner)
             attributes = (*outer, str(name)) if how == "attribute" and callable(inner) else outer
-            is_kernel, has_code, is_own = self._judged(kind)
+            is_kernel, is_described, is_own = self._judged(kind)
             if is_kernel or (type(inner) is dict and "__builtins__" in inner):
                 continue
-            if has_code or id(inner) in self._named:
+            if is_described or id(inner) in self._named:
                 yield inner, attributes
                 continue
             if is_own:
@@ -458,10 +458,10 @@ class Existing:
                 yield from self._inside(inner, depth - 1, attributes)
 
     def _judged(self, kind: type) -> tuple[bool, bool, bool]:
-        """Return whether a class is of the kernel, is that of a function or model, and is the user's."""
+        """Return whether a class is of the kernel, is that of a function, model or figure, and is the user's."""
         if id(kind) not in self._kinds:
-            has_code = kind in (FunctionType, MethodType) or defines(kind, "fit")
-            self._kinds[id(kind)] = _belongs_to_kernel(kind), has_code, _is_own(kind)
+            is_described = kind in (FunctionType, MethodType) or defines(kind, "fit") or is_drawing(kind)
+            self._kinds[id(kind)] = _belongs_to_kernel(kind), is_described, _is_own(kind)
         return self._kinds[id(kind)]
 
     def _function(self, function: FunctionType) -> Code:

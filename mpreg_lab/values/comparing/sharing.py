@@ -180,7 +180,7 @@ def figure_of(value: Any) -> Any:
     """Return the figure of which a value is a part, or an array of parts. None for other values."""
     if has_cells(value) and value.size:
         value = value.flat[0]
-    return attribute_of(value, "figure") if _is_drawing(type(value)) else None
+    return attribute_of(value, "figure") if is_drawing(type(value)) else None
 
 
 def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[Any, Path | None]]:
@@ -239,7 +239,7 @@ def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[t
         return _changing_cells(value, most)
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
         return []
-    return parts_of(value, with_attributes=not _is_drawing(kind))
+    return parts_of(value, with_attributes=not is_drawing(kind))
 
 
 def _can_be_reported(step: Step) -> bool:
@@ -248,7 +248,7 @@ def _can_be_reported(step: Step) -> bool:
     return how in ("item", "attribute", "cell") and (type(key) is int or (type(key) is str and key.isprintable()))
 
 
-def _is_drawing(kind: type) -> bool:
+def is_drawing(kind: type) -> bool:
     """Whether a class is that of a figure or of its parts, which show their data as it was when they were drawn."""
     return any("savefig" in vars(base) or "get_figure" in vars(base) for base in kind.__mro__)
 
