@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pickle
+import re
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from typing import Any
@@ -357,6 +358,14 @@ class Payload:
         return self._value is _NOT_LOADED and packed is not None and len(packed[0]) > _QUICK_BYTES
 
     @property
+    def has_function_code(self) -> bool:
+        """Whether the value has arrived as a pickle that may contain the code of a function."""
+        packed = self._packed
+        if packed is None:
+            return self._value is _NOT_LOADED  # It has moved to a file.
+        return _MADE_CODE.search(packed[0]) is not None
+
+    @property
     def has_pickle(self) -> bool:
         """Whether `pack()` pickles nothing."""
         return self._packed is not None or (self._value is _NOT_LOADED and self._moved.kept is None)
@@ -529,6 +538,8 @@ def _load_separate(head: bytes, buffers: tuple[Any, ...], otherwise: Callable[[M
 
 
 _NOT_LOADED: Any = type("_NotLoaded", (), {"__slots__": ()})()
+_MADE_CODE = re.compile(_made_code.__name__.encode())
+"""Unlike `in`, a pattern also searches a memoryview."""
 _NUMBER_BYTES = 24
 """Pickled numbers are no longer than this."""
 _FEW_NUMBERS_BYTES = 300

@@ -2,16 +2,25 @@
 
 With `--assign`, a variable with such a function gets one that reads the variables of the notebook, as in Python.
 A function inside another value cannot be replaced. It is named if it reads a variable that its own statement assigns.
+
+A function of the notebook that returns in a result is a copy too. The original takes its place, because pickle only
+saves a function that is the very object of its name.
 """
 
 from __future__ import annotations
 
-from functools import WRAPPER_ASSIGNMENTS
+from collections.abc import Collection
+from contextlib import suppress
+from functools import WRAPPER_ASSIGNMENTS, partial
 from types import FunctionType
 from typing import Any, TypeGuard
 
 from mpreg_lab.cells.reading.scopes import global_names
-from mpreg_lab.values.comparing.fingerprint import only_references
+from mpreg_lab.values.comparing.fingerprint import fingerprint, only_references
+from mpreg_lab.values.comparing.object_parts import named_parts, with_part
+from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.shallow import only_code
+from mpreg_lab.values.comparing.sharing import occurrences_in
 from mpreg_lab.workflow.steps.blocks import with_globals
 
 from .uses import Uses
@@ -37,6 +46,47 @@ def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any
         if all(each in values or each in notebook for each in _reads(value)):
             values[name] = attached.setdefault(value, _attached(value, notebook))
     return messages
+
+
+def with_original_functions(notebook: dict[str, Any], hidden: Collection[str], result: Any) -> Any:
+    """Replace the copies of the notebook's functions in a result, and return it.
+
+    Args:
+        hidden: The names of the cell that the notebook does not get. A function that reads one stays a copy.
+    """
+    originals: dict[int, Any] = {}
+
+    def original_of(copy: Any) -> Any:
+        if id(copy) not in originals:
+            is_function = type(copy) is FunctionType and copy.__globals__ is not notebook
+            named = notebook.get(copy.__qualname__) if is_function else None
+            originals[id(copy)] = named if _is_copy_of(copy, named) and not _reads_any(copy, hidden) else copy
+        return originals[id(copy)]
+
+    with suppress(Exception):  # It runs code of the values' classes. A copy still computes the same.
+        for part, path in list(occurrences_in(result)):
+            if type(part) is partial:
+                keywords = {name: original_of(each) for name, each in part.keywords.items()}
+                attributes = named_parts(part) or None
+                state = original_of(part.func), tuple(map(original_of, part.args)), keywords, attributes
+                vars(partial)["__setstate__"](part, state)
+            elif type(part) is FunctionType and path is not None:
+                result = with_part(result, path, original_of(part))
+    return result
+
+
+def _is_copy_of(copy: Any, original: object) -> bool:
+    if type(original) is not FunctionType or original.__closure__ or original.__code__ != copy.__code__:
+        return False
+    # A `def` in a loop makes functions that differ only in their defaults.
+    first, second = (fingerprint((each.__defaults__, each.__kwdefaults__, vars(each))) for each in (copy, original))
+    return copy.__module__ == original.__module__ and first.digest == second.digest and not first.unknown
+
+
+def _reads_any(function: FunctionType, names: Collection[str]) -> bool:
+    """Whether a function, or one that it may call, names one of some global variables."""
+    reached = [function, *Parts(only_code).follow(function).references] if names else []
+    return any(not global_names(each.__code__).isdisjoint(names) for each in reached if type(each) is FunctionType)
 
 
 def _functions_inside(value: object, notebook: dict[str, Any]) -> list[FunctionType]:

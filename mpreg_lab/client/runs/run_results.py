@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import AbstractContextManager
 from typing import Any, NamedTuple
 
@@ -48,12 +48,14 @@ class RunResults:
         payloads: The results by the names of their steps.
         values: The objects that belong to the caller, including the lists of fan-outs.
         taken: See `Run.taken`.
+        with_own_functions: Puts the caller's functions in the place of their copies in a result.
     """
 
     def __init__(self) -> None:
         self.payloads: dict[StepName, Payload] = {}
         self.values: dict[StepName, Any] = {}
         self.taken: dict[str | tuple[Any, ...], Taken] = {}
+        self.with_own_functions: Callable[[Any], Any] | None = None
         self._originals: dict[int, Payload] = {}
         """The results as they have arrived, by the id of the caller's object."""
         self._loading: dict[StepName, AbstractContextManager[Any]] = {}
@@ -82,7 +84,10 @@ class RunResults:
     def _load(self, step: StepName, *, copy: bool) -> None:
         payload = self.payloads[step]
         original = payload.original()
-        value = self.values.setdefault(step, payload.copy() if copy else payload.value())
+        value = payload.copy() if copy else payload.value()
+        if self.with_own_functions is not None and payload.has_function_code:
+            value = self.with_own_functions(value)
+        value = self.values.setdefault(step, value)
         if original is not None:
             self._originals[id(value)] = original
         self.payloads[step] = Payload(value)  # Release the pickled form, which may be large.

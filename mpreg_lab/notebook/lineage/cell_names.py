@@ -16,7 +16,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.exits import variables_at
 from mpreg_lab.cells.workflows.left_seeds import left_seeds
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
-from mpreg_lab.cells.workflows.made_functions import attach_functions
+from mpreg_lab.cells.workflows.made_functions import attach_functions, with_original_functions
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Linker, Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -157,6 +157,8 @@ class CellNames:
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
             run.record.add_notices(as_notices(NoticeKind.OUTDATED, cell.outdated))
             run.assigned_parts = cell.outcome.parts() if cell.assigns else {}
+            hidden = () if cell.assigns and cell.own_variables is None else tuple(cell.outcome.names)
+            run._arrived.with_own_functions = partial(with_original_functions, self._variables, hidden)
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
@@ -170,6 +172,7 @@ class CellNames:
     def switch(self, run: Run, rerun: Run) -> None:
         """Note that a cell goes on with another run, before it has taken any names from the first."""
         self._cells[rerun] = self._cells[run]
+        rerun._arrived.with_own_functions = run._arrived.with_own_functions
         self.lineage.follow_rerun(run, rerun, self._cells[run].outcome)
         self._running = [each._replace(run=rerun) if each.run is run else each for each in self._running]
 
