@@ -40,6 +40,7 @@ from mpreg_lab.workflow.plan import map_steps
 from mpreg_lab.workflow.steps.blocks import DRAW, run_block, runs_block
 from mpreg_lab.workflow.steps.findings import EVERYTHING
 
+from .items import cost_of
 from .leaving import Judge, Judgement
 from .lifting import assignment_of, block_of, with_references
 from .running import refusing_draws
@@ -83,6 +84,8 @@ class InnerCalls:
         self._taken = taken
         self._can_send = can_send
         self._judgements, self._printing, self._writing_lines = _judge_calls(cell, namespace)
+        self._brief_count = sum(each.is_brief for each in self._judgements.values())
+        self._costs: dict[int, tuple[object, float]] = {}
         self._keep_order_of_prints(cell, namespace)
         self._lifted: list[_Lifted] = []
         self._generators = () if cell.read_flow is None else seeded_in_notebook(cell.read_flow)
@@ -168,9 +171,16 @@ class InnerCalls:
         statement = Statement(0, Written(at(call, ast.Expr(call))), judgement.facts.effects)
         if not all(self._can_send(name, value) for name, value in used.items()):
             return False
-        if not (judgement.is_worth_steps(used) and is_self_contained(statement, used)):
+        if not judgement.is_worth_steps(used, self._brief_count, self._cost_of):
             return False
-        return not uses_order_of_set(statement.node, used)  # A node can have another order than the notebook.
+        # A node can have another order than the notebook.
+        return is_self_contained(statement, used) and not uses_order_of_set(statement.node, used)
+
+    def _cost_of(self, value: object) -> float:
+        """Like `cost_of`, which reads all of a value. Many calls can use the same one."""
+        if id(value) not in self._costs:
+            self._costs[id(value)] = value, cost_of(value)
+        return self._costs[id(value)][1]
 
     def _add(self, call: ast.Call, line: Line, variables: Mapping[str, Any]) -> Ref:
         """Add the step of a call, after those of the calls that are its arguments."""

@@ -13,7 +13,7 @@ they may save. The lines above one that needs the notebook ask this, and so do t
 from __future__ import annotations
 
 import ast
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from types import FunctionType, ModuleType
 from typing import NamedTuple
 
@@ -51,9 +51,22 @@ class Judgement(NamedTuple):
         """Whether it may write to a file, a database or a service."""
         return _writes(self.facts)
 
-    def is_worth_steps(self, values: Mapping[str, object]) -> bool:
-        """Whether its items, and the copies of the notebook's values, cost less than a stage may."""
-        budget_s = budget_for(is_slow=self.facts.is_slow, may_be_slow=self.is_work and self.facts.may_be_slow)
+    @property
+    def is_brief(self) -> bool:
+        """Whether nothing in its code suggests that it takes long."""
+        return not (self.facts.is_slow or (self.is_work and self.facts.may_be_slow))
+
+    def is_worth_steps(
+        self, values: Mapping[str, object], brief_count: int = 1, cost_of: Callable[[object], float] = cost_of
+    ) -> bool:
+        """Whether its items, and the copies of the notebook's values, cost less than a stage may.
+
+        Args:
+            brief_count: How many brief calls share one budget, as the items of a loop do.
+        """
+        budget_s = budget_for(is_slow=self.facts.is_slow, may_be_slow=not self.is_brief)
+        if self.is_brief:
+            budget_s /= brief_count
         loops = [each for each in ast.walk(self.node) if isinstance(each, ast.For | Comprehension)]
         cost_s = STEP_S * max((count_items(loop, values) for loop in loops), default=1)
         for name in sorted(self.facts.reads & values.keys()):
