@@ -124,6 +124,7 @@ class InnerCalls:
             lines[step.name] = CellLine(f"line {number}", code, is_code=True, watched=EVERYTHING, is_stage=True)
             assert line.group is not None
             groups[step.name] = line.group
+            script.outcome.uses.inner_calls.add(step.name)
         steps: list[Step] = []
         for step in script.workflow.steps:
             steps += [*before.pop((numbers[step.name], groups.get(step.name)), ()), step]

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Mapping
 
 from msgspec.structs import replace
 
-from mpreg_lab.cells.workflows.lost_changes import LostChanges
+from mpreg_lab.cells.workflows.lost_changes import Damage, LostChanges
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
@@ -74,10 +74,10 @@ def find_notices(
     findings = _findings_in(run)
     notices: list[Notice] = []
     if (observed := _observed(run, findings, outcome, variables)) is not None:
-        lost = LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds())
+        lost = _lost_changes(observed, outcome).notices(with_damage=run.record.cell is None)  # See `find_damage`.
         # Outside of cells, a node warns of most changed variables itself.
         warned = {each.values[-1] for each in notices_of(run.record) if each.kind == NoticeKind.CHANGED_VARIABLE}
-        notices += [each for each in lost.notices() if run.record.cell is not None or each.values[0] not in warned]
+        notices += [each for each in lost if run.record.cell is not None or each.values[0] not in warned]
     texts: list[str] = []
     for record in (*run._continues, run.record):  # Only the times of one run can be compared.
         own = _findings_of(record, record.table.printed.copy()) if run._continues else findings
@@ -85,6 +85,24 @@ def find_notices(
             captions = (lines or {}) if record.cell is None else record.cell.lines
             texts += overtaking_warnings(outcome.uses, own, record, captions)
     return [*notices, *as_notices(NoticeKind.SHARED_FILE, dict.fromkeys(texts))]
+
+
+def find_damage(outcome: Outcome, variables: Mapping[str, object], run: Run) -> Damage | None:
+    """Return what the steps that have ended make doubtful. A cell repeats or refuses that, and needs no notice."""
+    findings = _findings_in(run)
+    if not any(has_changed_value(each) for of_step in findings.values() for each in of_step):
+        return None
+    observed = _observed(run, findings, outcome, variables)
+    return None if observed is None else _lost_changes(observed, outcome).damage()
+
+
+def has_changed_value(findings: Findings) -> bool:
+    """Whether a step has changed an argument or a global variable."""
+    return bool(findings.arguments) or "value" in _kinds(findings)
+
+
+def _lost_changes(observed: Observed, outcome: Outcome) -> LostChanges:
+    return LostChanges(observed, final_steps(outcome), outcome.results.keys(), observed_seeds())
 
 
 def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:

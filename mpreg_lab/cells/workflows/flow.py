@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from dataclasses import dataclass, field
 from functools import cached_property, partial
 from inspect import iscoroutinefunction
+from itertools import product
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
@@ -19,6 +20,7 @@ from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.comparing.sharing import share_objects
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.workflow.steps.attributes import look_up
@@ -306,6 +308,7 @@ class Flow:
         self._check_callbacks(statement)
         self._check_logs(statement)
         self._check_identities(statement)
+        self._check_sharing(statement)
         for name in (*effects.assigns, *statement.changed):
             is_certain = name in effects.certain or name in statement.inputs
             statement.outputs[name] = Version(name, statement, is_certain, self.latest.get(name))
@@ -544,6 +547,18 @@ class Flow:
             objects = f"objects of {names[0]!r}" if names else "objects"
             self._needs_originals(statement, f"compares {objects} with `is` in a function")
 
+    def _check_sharing(self, statement: Statement) -> None:
+        """Keep a call such as `train(model)` with a global optimizer. Arguments and functions are copied separately."""
+        of_functions = (statement.late - statement.inputs.keys() - self._values.keys()) & self._namespace.keys()
+        arguments = (statement.inputs.keys() - self._values.keys()) & self._namespace.keys()
+        for pair in product(sorted(arguments), sorted(of_functions)):
+            if not all(any(map(_is_data, self._before(name))) for name in pair):
+                continue
+            may_change = Act.DIFFERENTIATES in statement.effects.acts or any(self.changes(statement, n) for n in pair)
+            if may_change and share_objects(*[self._namespace[name] for name in pair]):
+                self._needs_originals(statement, f"may change objects that {pair[0]!r} and {pair[1]!r} share")
+                return
+
     def _needs_originals(self, statement: Statement, reason: str) -> None:
         """Run a statement in the notebook, or say that it has copies."""
         if not self.rules.has_only_steps and not any(each.options for each in self._written[: statement.position + 1]):
@@ -555,13 +570,32 @@ class Flow:
         )
 
     def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
-        """Whether the rest of the cell only looks at a variable, or leaves a connection in it open."""
+        """Whether a variable outlasts the cell, and the notebook can run the lines that use it."""
         later = [each.node for each in self._written[statement.position + 1 :]]
         uses = {ast.unparse(node) for node in later if name in names_in(node)}
         match statement.node:
             case ast.Assign(value=ast.Call(ast.Name(made) | ast.Attribute(attr=made))) if conventions.connects(made):
                 return not uses or not any(".close()" in ast.unparse(node) for node in later)
-        return uses <= {name, f"print({name})", f"type({name})"}
+        if uses <= {name, f"print({name})", f"type({name})"}:
+            return True
+        has_options = any(each.options for each in self._written if name in names_in(each.node))
+        return not (has_options or self.is_temporary(name, statement)) and self._can_run_here(statement)
+
+    def is_temporary(self, name: str, statement: Statement) -> bool:
+        """Whether the rest of the cell closes, deletes or replaces a variable."""
+        return self._last_ends.get(name, -1) > statement.position
+
+    @cached_property
+    def _last_ends(self) -> dict[str, int]:
+        """The position of the last statement that closes, deletes or replaces each variable."""
+        found = {}
+        for position, each in enumerate(self._written):
+            for node in ast.walk(each.node):
+                match node:
+                    case ast.Attribute(ast.Name(name), "close" | "shutdown") | ast.withitem(ast.Name(name)):
+                        found[name] = position
+            found |= {name.id: position for name in getattr(each.node, "targets", ()) if isinstance(name, ast.Name)}
+        return found
 
     def _run_here(self, statement: Statement, reason: str, *, is_alone: bool = False) -> None:
         """Run a statement and those above it in the notebook. If it is alone, `dividing.py` may find steps there."""

@@ -1,4 +1,10 @@
-"""Words the warnings for changes that steps have made to copies, and that plain Python would have kept."""
+"""Finds the changes that steps have made to copies, and that plain Python would have kept.
+
+    moves = mark(board)        # It changes `board`, but nothing in its code shows that.
+    weight = weigh(board)      # Its step has the old board.
+
+Such a change of a value is `Damage`: the cell repeats these lines, or raises. Other findings only get a warning.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +16,7 @@ from msgspec.structs import replace
 from mpreg_lab.cells.reading.kinds import is_client
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.comparing.object_parts import ITERATORS
+from mpreg_lab.values.comparing.sharing import share_objects
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
@@ -19,7 +26,7 @@ from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .left_seeds import left_seeds
 from .observed import Observed, Place
-from .uses import Holder, Use, subject_for
+from .uses import Holder, LookUp, Use, subject_for
 
 _ELSEWHERE = "or run the line in a plain cell"
 _AFTERWARDS = ("the run", "the notebook")
@@ -34,6 +41,40 @@ class _Sharing(NamedTuple):
     other: Place
     step: str
     line: int
+
+
+class _Found(NamedTuple):
+    """A lost change.
+
+    Attributes:
+        subject: What has changed. Each gets one warning.
+        changed: The values that lack it. Empty: the results of the cell are valid all the same.
+    """
+
+    subject: str
+    text: str
+    changed: Collection[Holder] = ()
+
+
+class Damage(NamedTuple):
+    """What the lost changes of values have made doubtful in a run.
+
+    Attributes:
+        line: The first line of a step that has changed a copy.
+        subject, text: What it has changed, and the message for that, with a remedy.
+        lost: The groups that have changed copies.
+        stale: The groups that have missed a change, directly or not.
+        look_ups: The lines that have missed one in the notebook, before the run.
+        with_originals: The groups that have changed variables of the notebook itself, as functions on threads do.
+    """
+
+    line: int
+    subject: str
+    text: str
+    lost: frozenset[int]
+    stale: frozenset[int]
+    look_ups: frozenset[int]
+    with_originals: frozenset[int]
 
 
 class LostChanges:
@@ -70,9 +111,75 @@ class LostChanges:
                 elif kind == "figure":
                     self._with_figure.add(observed.group_of(step))
 
-    def notices(self) -> list[Notice]:
+    def notices(self, *, with_damage: bool) -> list[Notice]:
         """Return one notice for each object, in the order of the lines."""
         found: dict[str, str] = {}
+        for _, each in self._found():
+            if with_damage or not each.changed:
+                found.setdefault(each.subject, each.text)
+        return [Notice(NoticeKind.LOST_CHANGE, (subject,), text) for subject, text in found.items()]
+
+    def damage(self) -> Damage | None:
+        """Return what must not count, because steps have changed copies. None: all results are valid."""
+        observed, uses = self._observed, self._uses
+        losses = [(observed.statements_of(step)[0], each) for step, each in self._found() if each.changed]
+        if not losses:
+            return None
+        changes: dict[int, set[Holder]] = {}
+        for use, each in losses:
+            changes.setdefault(use.group, set()).update(each.changed)
+        changed: set[Holder] = set()
+        stale: set[int] = set()
+        look_ups: set[int] = set()
+        statements: list[Use | LookUp] = [*uses.statements, *uses.look_ups]
+        for statement in sorted(statements, key=lambda each: each.line):
+            names = {name for kind, name in changed if kind == "variable"}
+            if isinstance(statement, LookUp):
+                if not names.isdisjoint(statement.reads):
+                    look_ups |= statement.lines
+                    changed.update(("variable", name) for name in statement.assigns)
+                continue
+            # No line names the variable of a module or a closure, but any function of the user may read it.
+            may_read = statement.calls_own_code and not observed.variables.keys() >= names
+            if may_read or not (changed.isdisjoint(statement.reads) and names.isdisjoint(statement.names)):
+                stale.add(statement.group)
+            if statement.group in stale or statement.group in changes:
+                changed |= self._with_aliases(changes.get(statement.group, set()) - changed, statement.line)
+                changed.update(("step", step) for step in statement.outputs.values())
+        with_originals = frozenset(
+            use.group
+            for step, findings in observed.findings.items()
+            if any(kind == "value" and not found.has_copies for found in findings for _, kind in found.others)
+            for use in observed.statements_of(step)
+        )
+        use, first = losses[0]
+        groups = frozenset(changes), frozenset(stale)
+        return Damage(
+            use.line,
+            observed.name_of(next(iter(first.changed))) or first.subject,
+            first.text,
+            *groups,
+            frozenset(look_ups),
+            with_originals,
+        )
+
+    def _with_aliases(self, changed: set[Holder], line: int) -> set[Holder]:
+        """Return some values, the variables of the cell that share objects with them, and the results that do."""
+        named = {name for use in self._uses.statements for name in use.names}
+        named.update(name for each in self._uses.look_ups for name in each.reads)
+        aliases = [other for kind, name in changed if kind == "variable" for other in self._sharing(name, named)]
+        variables = [holder for holder in changed if holder[0] == "variable"]
+        places = [Place(holder, None) for holder in (*variables, *[("variable", name) for name in aliases])]
+        return changed.union(self._affected(places, "", line, ChangedArgument(0, may_be_inside=True)))
+
+    def _sharing(self, name: str, others: Collection[str]) -> list[str]:
+        """Return the other variables of the notebook that have objects in common with one."""
+        variables = self._observed.variables
+        known = [other for other in others if other != name and other in variables] if name in variables else []
+        return [other for other in known if share_objects(variables[name], variables[other])]
+
+    def _found(self) -> Iterator[tuple[str, _Found]]:
+        """Yield the lost changes in the order of the lines, each with its step."""
         seen: set[tuple[str, Findings]] = set()
         with_last_seed = {seed.step for seed in self._left.values()}
         steps = [step for step in self._observed.findings if self._observed.statements_of(step)]
@@ -82,11 +189,12 @@ class LostChanges:
                 key = step if step in with_last_seed else line_of(step), replace(findings, states=())
                 if key not in seen:
                     seen.add(key)
-                    for subject, text in self._of_findings(step, findings):
-                        found.setdefault(subject, text)
-        return [Notice(NoticeKind.LOST_CHANGE, (subject,), text) for subject, text in found.items()]
+                    # Plain Python has no result for a function that only the cluster has.
+                    is_python = not any(use.calls_registered for use in self._observed.statements_of(step))
+                    for each in self._of_findings(step, findings):
+                        yield step, each if is_python else each._replace(changed=())
 
-    def _of_findings(self, step: str, findings: Findings) -> Iterator[tuple[str, str]]:
+    def _of_findings(self, step: str, findings: Findings) -> Iterator[_Found]:
         for changed in findings.arguments:
             yield from self._of_argument(step, changed)
         statements = self._observed.statements_of(step)
@@ -99,8 +207,10 @@ class LostChanges:
                 text = self._of_setting(statements, name, is_apart=findings.is_apart)
             else:
                 text = self._of_figure(statements)
-            if text:
-                yield name if kind == "value" else f"<{name}>", text
+            if text and kind == "value" and findings.has_copies and self._needs_global(statements, name):
+                yield _Found(name, text, [("variable", name)])
+            elif text:
+                yield _Found(name if kind == "value" else f"<{name}>", text)
 
     def _later(self, statements: list[Use]) -> list[Use]:
         """Return the statements of other steps that follow the first one of a step."""
@@ -110,7 +220,7 @@ class LostChanges:
 
     # --- arguments ---
 
-    def _of_argument(self, step: str, changed: ChangedArgument) -> Iterator[tuple[str, str]]:
+    def _of_argument(self, step: str, changed: ChangedArgument) -> Iterator[_Found]:
         observed = self._observed
         statements = observed.statements_of(step)
         foreseen = {name for use in statements for name in use.foreseen}
@@ -137,17 +247,20 @@ class LostChanges:
             is_seen_sooner = not viewer or (viewer in _AFTERWARDS and not self._uses.assigns)
             if is_seen_sooner and is_shared and not changed.is_replaced:
                 viewer = "the other items"
+            if is_seen_sooner and step in self._uses.inner_calls:
+                viewer = "the rest of the line"
             if viewer:
                 subject = subject_for([use for use in statements if holder in use.reads] or statements)
-                yield (
-                    name,
-                    (
-                        f"{subject} has changed a copy of {name!r}, so {viewer} cannot see that change. "
-                        f"Return the changed value from a function and assign it, {_ELSEWHERE}"
-                    ),
+                text = (
+                    f"{subject} has changed a copy of {name!r}, so {viewer} cannot see that change. "
+                    f"Return the changed value from a function and assign it, {_ELSEWHERE}"
                 )
+                # A cell that assigns nothing leaves the variables of the notebook as they are.
+                is_expected = viewer == "the notebook" and not self._uses.assigns
+                is_valid = is_expected and not self._sharing(name, _names_in(statements))
+                yield _Found(name, text, () if is_valid else affected)
 
-    def _of_entangled(self, statements: list[Use], sources: list[Place]) -> Iterator[tuple[str, str]]:
+    def _of_entangled(self, statements: list[Use], sources: list[Place]) -> Iterator[_Found]:
         """Warn of a change after `net, optimizer = build()`, where each variable has a copy of their common objects."""
         observed = self._observed
         for source in sources:
@@ -155,13 +268,14 @@ class LostChanges:
             others = [part for part, of in self._entangled.items() if of == whole and part != source.holder]
             if others:
                 name = observed.name_of(source.holder)
-                yield (
+                yield _Found(
                     f"<parts of {whole}>",
                     (
                         f"{subject_for(statements)} has changed a copy of {name!r}, which shares objects with "
                         f"{observed.name_of(others[0])!r} in Python, but not here. Create both variables in a plain "
                         f"cell, {_ELSEWHERE}"
                     ),
+                    [source.holder, *others],
                 )
 
     def _is_shared(self, step: str, slot: int | str) -> bool:
@@ -227,6 +341,17 @@ class LostChanges:
         return "the run" if kind == "step" and not self._uses.assigns else "the notebook"
 
     # --- the variables of functions, and the process ---
+
+    def _needs_global(self, statements: list[Use], name: str) -> bool:
+        """Whether results only count if the notebook has a change of a global variable too."""
+        variable = name.partition(".")[0]
+        if is_client(self._observed.variables.get(variable)):
+            return False  # It notes its traffic.
+        if not any(use.needs_step or use.group in self._uses.placed for use in statements):
+            return True
+        # The user has asked for a node, which keeps its own variables, such as a model that it loads on first use.
+        is_read = any(variable in use.names and not use.needs_step for use in self._later(statements))
+        return is_read or bool(self._sharing(variable, _names_in(statements)))
 
     def _of_global(self, step: str, name: str, *, has_copies: bool) -> str:
         statements = self._observed.statements_of(step)
@@ -327,6 +452,10 @@ class LostChanges:
             if Act.PLOTS in use.acts:
                 break
         return ""
+
+
+def _names_in(statements: list[Use]) -> set[str]:
+    return {name for use in statements for name in use.names}
 
 
 def _all_places(first: Place, link: Link) -> Place:

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from dataclasses import dataclass, field
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field, replace
 from functools import cache
 from typing import Any
 
@@ -97,6 +97,13 @@ class Outcome:
             messages += link(values, deleted)
         messages += [doubt for view in self.views for doubt in view.doubts(values)]
         return values, deleted, list(dict.fromkeys(messages))
+
+    def with_versions(self, steps: Mapping[str, str]) -> Outcome:
+        """Return the outcome at an earlier line, given the step that has each variable there."""
+        known = self.results
+        earlier = {name: step for name, step in steps.items() if name in known and known[name][-1].step != step}
+        results = known | {name: [Ref(StepName(step))] for name, step in earlier.items()}
+        return replace(self, results=results, views=[] if earlier else self.views)
 
     def parts(self) -> dict[StepName, Ref]:
         """Return where `variables` finds the values that have a step of their own, by that step."""

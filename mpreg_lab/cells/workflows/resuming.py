@@ -4,7 +4,8 @@
     weak = list(nx.bridges(roads))      # The generator cannot leave its node, so the notebook runs this line.
     report = describe(weak)             # a step of a second run
 
-A comprehension with more items than a workflow has steps is one step of the second run.
+The notebook also runs a line whose step has changed a copy, and those that have missed the change run again: see
+`lost_changes.py`. A comprehension with more items than a workflow has steps is one step of the second run.
 """
 
 from __future__ import annotations
@@ -14,6 +15,7 @@ from typing import NamedTuple
 
 from mpreg_lab.cells.reading.library_calls import Act
 
+from .lost_changes import Damage
 from .uses import Use, Uses
 
 
@@ -25,12 +27,14 @@ class Progress(NamedTuple):
         started: The groups that have run some of their code.
         unsent: The groups with a value that cannot be sent.
         too_long: The fan-outs with too many items.
+        damage: What lost changes have made doubtful. None: nothing.
     """
 
     done: Collection[int]
     started: Collection[int]
     unsent: Collection[int]
     too_long: Collection[int]
+    damage: Damage | None
 
 
 class Rest(NamedTuple):
@@ -39,9 +43,10 @@ class Rest(NamedTuple):
     Attributes:
         versions: The step with the latest value of each variable, among the statements that have succeeded.
         reason: Why the notebook runs lines. Empty: it runs none.
-        in_notebook: The statements up to the last one with a value that cannot be sent.
+        in_notebook: The statements up to the last one with a value that cannot be sent, or with a lost change.
         on_nodes: The statements after it.
         lines: All lines of these two.
+        stale_lines: Those whose arguments must be evaluated again, because they may lack a change.
         whole_lines: The lines of the comprehensions that must be one step.
         has_last: Whether the last statement of the cell is among them.
         groups: The groups of the statements that are left.
@@ -52,6 +57,7 @@ class Rest(NamedTuple):
     in_notebook: str
     on_nodes: str
     lines: frozenset[int]
+    stale_lines: frozenset[int]
     whole_lines: frozenset[int]
     has_last: bool
     groups: frozenset[int]
@@ -68,43 +74,55 @@ def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
 
 def rest_of(text: str, uses: Uses, progress: Progress) -> Rest | None:
     """Return what remains to do. None: the notebook cannot run it, or it would repeat an effect."""
-    kept = set(progress.done) - set(progress.unsent)
+    damage = progress.damage or Damage(0, "", "", *[frozenset[int]()] * 4)
+    kept = set(progress.done) - set(progress.unsent) - damage.lost - damage.stale
     while others := _in_the_way(uses, kept) or _downstream(uses, kept) or _seeded_too_early(uses, kept):
         kept -= others
     left = [use for use in uses.statements if use.group not in kept]
-    unsent = [use for use in left if use.group in progress.unsent]
+    here = [use for use in left if use.group in progress.unsent or use.group in damage.lost]
     too_long = [use for use in left if use.group in progress.too_long]
-    if not (unsent or too_long) or any(use.has_options for use in too_long):
+    if not (here or too_long) or any(use.has_options for use in too_long):
         return None
-    if not all(use.can_repeat for use in left if use.group in progress.started):
+    repeated = [use for use in left if use.group in progress.started]
+    if not all(use.can_repeat and use.group not in damage.with_originals for use in repeated):
         return None
-    boundary = max((max(use.lines) for use in unsent), default=0)
+    boundary = max((max(use.lines) for use in here), default=0)
     if not can_leave_to_notebook(uses, {use.group for use in left if use.line <= boundary}):
         return None
 
-    open_lines = _open_lines(uses, kept)
+    open_lines = _open_lines(uses, kept) | damage.look_ups
     versions: dict[str, str] = {}
     for use in uses.statements:
         if open_lines.isdisjoint(use.lines):
             versions |= use.outputs
     return Rest(
         versions,
-        _reason(unsent, progress),
+        _reason(here, progress),
         _only(text, {line for line in open_lines if line <= boundary}),
         _only(text, {line for line in open_lines if line > boundary}),
         frozenset(open_lines),
+        frozenset(line for use in left if _may_have_stale_arguments(use, uses, damage) for line in use.lines),
         frozenset(use.line for use in too_long),
         uses.last_line in open_lines,
         frozenset(use.group for use in left),
     )
 
 
-def _reason(unsent: Sequence[Use], progress: Progress) -> str:
-    if not unsent:
+def _may_have_stale_arguments(use: Use, uses: Uses, damage: Damage) -> bool:
+    """Whether plain Python would evaluate an argument of a statement after a lost change. The notebook was earlier."""
+    has_several_calls = use.is_fan_out or any(uses.groups.get(step) == use.group for step in uses.inner_calls)
+    return use.group in damage.stale or (use.group in damage.lost and has_several_calls)
+
+
+def _reason(here: Sequence[Use], progress: Progress) -> str:
+    if not here:
         return ""
-    if unsent[0].group in progress.started:
-        return f"line {unsent[0].line} must run once more, because its value cannot be sent from the node"
-    return f"line {unsent[0].line} has an argument that cannot be sent to a node"
+    first, damage = here[0], progress.damage
+    if damage is not None and first.group in damage.lost:
+        return f"line {first.line} must run once more, because its step has changed a copy of {damage.subject!r}"
+    if first.group in progress.started:
+        return f"line {first.line} must run once more, because its value cannot be sent from the node"
+    return f"line {first.line} has an argument that cannot be sent to a node"
 
 
 def _only(text: str, lines: Collection[int]) -> str:

@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place, Trait
@@ -51,10 +51,12 @@ class Use:
         has_writing_items: Whether it is a `for` statement whose items run in parallel, and may write files.
         can_repeat: Whether `POLICY` allows a second run of it.
         needs_step: Whether the notebook cannot run it, as with options or a function that only the cluster has.
+        calls_registered: Whether it calls a function that only the cluster has, so that plain Python cannot run it.
         may_hide_change: Whether it may change an input in a way that the cell does not follow.
         only_saves_figure: Whether that input is a figure which it saves. Saving lays a figure out, and loses nothing.
         has_local_items: Whether it is a fan-out whose code makes values that cannot be sent.
         is_assignment: Whether it only assigns variables.
+        lasting: The variables that it assigns for later cells. The rest of the cell does not close or replace them.
         accumulates: See the function.
         only_inserts: See `shared_places.only_inserts`.
         existing_files: The absolute paths of `shared_places.existing_files`, with their sizes before the run.
@@ -76,6 +78,7 @@ class Use:
     calls_own_code: bool
     has_options: bool
     is_expression: bool
+    is_fan_out: bool
     keeps_seed: bool
     shares_values: bool
     needs_figure: bool
@@ -84,14 +87,25 @@ class Use:
     has_writing_items: bool
     can_repeat: bool
     needs_step: bool
+    calls_registered: bool
     may_hide_change: bool
     only_saves_figure: bool
     has_local_items: bool
     is_assignment: bool
+    lasting: frozenset[str]
     accumulates: bool
     only_inserts: bool
     existing_files: dict[str, int]
     given_files: dict[str, bool]
+
+
+class LookUp(NamedTuple):
+    """A statement such as `last = rows[-1]`, which the notebook runs before the steps above it."""
+
+    line: int
+    lines: frozenset[int]
+    reads: frozenset[str]
+    assigns: frozenset[str]
 
 
 @dataclass
@@ -111,6 +125,7 @@ class Uses:
         with_files: The groups whose code may use files, each with whether it may change them.
         placed: The groups that the notebook must not run, because they call functions with resources or nodes.
         is_read_afterwards: Whether the user can read all variables afterwards, in the notebook or in the run.
+        inner_calls: The steps of the calls inside arguments.
         ordered_stages: The stages of the loops whose authors have not declared the items independent.
     """
 
@@ -128,6 +143,8 @@ class Uses:
     collected: list[str] = field(default_factory=list)
     ordered_stages: set[str] = field(default_factory=set)
     placed: set[int] = field(default_factory=set)
+    inner_calls: set[str] = field(default_factory=set)
+    look_ups: list[LookUp] = field(default_factory=list)
     is_read_afterwards: bool = False
 
     def may_overtake(self, later: int, earlier: int) -> bool:
@@ -279,6 +296,7 @@ def uses_of(
             calls_own_code=bool(statement.effects.called),
             has_options=bool(statement.written.options),
             is_expression=isinstance(statement.node, ast.Expr),
+            is_fan_out=statement.written.is_fan_out,
             keeps_seed=statement.seeded is not None,
             shares_values=_shares_values(statement, list(reads)),
             needs_figure=_needs_figure(statement),
@@ -287,10 +305,12 @@ def uses_of(
             has_writing_items=statement.expects_order and (statement in opaque or _writes_files(statement)),
             can_repeat=all(POLICY[effect].can_repeat for effect in _effects_of(statement)),
             needs_step=_needs_step(statement, flow),
+            calls_registered=flow.calls_registered(statement),
             may_hide_change=_may_hide_change(statement, namespace),
             only_saves_figure=_only_saves_figure(statement),
             has_local_items=statement.written.is_fan_out and bool(statement.effects.local),
             is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
+            lasting=frozenset(name for name in _assigned(statement) if not flow.is_temporary(name, statement)),
             accumulates=accumulates(statement),
             only_inserts=only_inserts(statement),
             existing_files=sizes_of(existing_files(statement)),
@@ -299,6 +319,11 @@ def uses_of(
         uses.statements.append(use)
         for name in _collectors(statement):
             uses.collected += [steps[flow.latest[name]]] if flow.latest.get(name) in steps else []
+    uses.look_ups = [
+        LookUp(each.node.lineno, _lines_of(each), frozenset(each.effects.reads), frozenset(_assigned(each)))
+        for each in flow.here
+        if _assigned(each) and each.effects.reads
+    ]
     uses.note_addresses(namespace)
     uses.followed = _followed(groups)
     for statement, group in groups.items():
@@ -308,6 +333,12 @@ def uses_of(
         if writes or of_databases or effects.acts & FILE_ACTS:
             uses.with_files[group] = writes or any(of_databases) or uses.with_files.get(group, False)
     return uses
+
+
+def _assigned(statement: Statement) -> list[str]:
+    """Return the variables of an assignment. Those of other statements, such as loops, are rarely used below them."""
+    is_assignment = isinstance(statement.node, ast.Assign | ast.AnnAssign)
+    return [name for name in statement.effects.assigns if is_assignment and name.isidentifier()]
 
 
 def _opaque_statements(flow: Flow, namespace: Mapping[str, object]) -> set[Statement]:

@@ -147,6 +147,8 @@ class Run(SavedRun):
     """Whether its cell has made up for all steps that have failed. It then counts as done."""
     _returned_by_cell: tuple[str, ...] = ()
     """The results that an earlier run of its cell was to return. They are among the constants."""
+    _withdrawn: Mapping[StepName, Exception] = {}
+    """The steps whose results its cell has found to be wrong, each with the error that takes their place."""
     _watch: Watch | None = None
     _review: RunReview | None = None
     _continues: tuple[RunRecord, ...] = ()
@@ -300,7 +302,15 @@ class Run(SavedRun):
         """The steps and fan-outs in `results`."""
         return self.plan.returns
 
+    def _withdraw(self, names: Sequence[StepName], error: Exception) -> None:
+        """Hand out an error in place of the results of some steps and fan-outs."""
+        self._withdrawn = dict.fromkeys(names, error)
+        for name in names:
+            self._arrived.discard(name)
+
     def _has_result(self, step: StepName) -> bool:
+        if step in self._withdrawn:
+            return False
         if step in self._arrived.payloads:
             return True
         if self._replacement(self._plan.keys[step]) is not None:
@@ -401,6 +411,8 @@ class Run(SavedRun):
         key = self._plan.keys.get(name)
         if key is None:
             raise self._unknown(name)
+        if name in self._withdrawn:
+            raise self._withdrawn[name].with_traceback(None)
         if not self.record.table.status[key].succeeded and self._replacement(key) is None:
             raise self._as_it_came(self._why_no_result(name))
 
@@ -811,9 +823,7 @@ class Run(SavedRun):
 
     def _refuse_if_finished_by_cell(self, what: str) -> None:
         if self._is_finished_by_cell:
-            raise WorkflowError(
-                f"the notebook has finished lines whose values cannot be sent, so this run cannot {what}"
-            )
+            raise WorkflowError(f"the notebook has finished lines that could not be steps, so this run cannot {what}")
 
     def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         """Check the arguments of `rerun`, and prepare it."""

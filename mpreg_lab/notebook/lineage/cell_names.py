@@ -26,10 +26,10 @@ from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from mpreg_lab.notebook.output.cell_stages import kept_result
-from mpreg_lab.notebook.output.resumption import Resumption
+from mpreg_lab.notebook.output.resumption import Resumption, refuse
 from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
-from mpreg_lab.stages.review import final_steps, observed_in
+from mpreg_lab.stages.review import final_steps, find_damage, observed_in
 from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.record import RunStatus
@@ -210,6 +210,10 @@ class CellNames:
         outcome = source.cell.outcome
         if source.run is not None and self.is_resumed(source.run):
             return  # Its magic calls `assign_finished`.
+        if source.run is not None and source.cell.resumption is None:  # No cell waits that could repeat lines.
+            damage = find_damage(outcome, source.cell.own_variables or self._variables, source.run)
+            if damage is not None:
+                terminal.highlight(str(refuse(source.run, outcome.uses, damage)))
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
                 outcome.finish(source.run._stored)
@@ -258,10 +262,12 @@ class CellNames:
 
         if outcome.generators is not None and outcome.uses.group_of(outcome.generators.step) not in rest.groups:
             outcome.finish(result_of)
-        observed = observed_in(run, outcome, variables) if cell.assigns else None
-        if observed is not None:
+        # A line that has changed a copy runs again, and its change must then reach all that shares the object.
+        observed = observed_in(run, outcome, variables) if cell.assigns or run._withdrawn else None
+        if observed is not None and cell.assigns:
             _follow_seeds(observed, outcome, min(rest.lines))
-        final = outcome.variables(result_of, _linker(run, outcome, observed))[0]
+        so_far = outcome.with_versions(rest.versions) if run._withdrawn else outcome
+        final = so_far.variables(result_of, _linker(run, so_far, observed))[0]
         attach_functions(final, outcome.uses, variables)
         for name, step in rest.versions.items():
             if not name.isidentifier():
@@ -319,7 +325,7 @@ class CellNames:
             elif name in values:
                 self._variables[name] = values[name]
                 withheld.discard(name)
-            elif name in deleted:
+            elif name in deleted or name in outcome.left_on_nodes:  # The old value would be stale.
                 self._variables.pop(name, None)
             elif causes:
                 missing.append(name)
@@ -328,7 +334,7 @@ class CellNames:
                 self._variables[name] = with_notebook_functions(values[name], self._variables)
         if missing:
             self._restore(outcome, missing, source.variables)
-            if run.status is RunStatus.DONE:
+            if run.status is RunStatus.DONE and not failed:
                 messages.append(f"Not assigned: {listed(missing, 8)}. {line(causes[0], 300)}")
             elif not source.cell.reported.issuperset(missing):
                 cause = "The cell stops at the failed line" if failed else "The run has not finished their lines"
@@ -489,4 +495,6 @@ def _follow_seeds(observed: Observed, outcome: Outcome, failed_line: int | None)
 
 
 def _failed_lines(run: Run) -> list[int]:
-    return [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
+    failed = [step.name for step in run.record.failed if step.fallback is None]
+    withdrawn = [name for name in run._withdrawn if name in run.record.steps]
+    return [line_of(name, run.cell[1]) for name in (*failed, *withdrawn)]

@@ -1,23 +1,32 @@
-"""Decides whether a cell goes on after a run that could not make all its values, and keeps its output in order."""
+"""Decides whether a cell goes on after a run that lacks values or has wrong ones, and keeps its output in order."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Collection, Iterable
+import sys
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
+from typing import Any, TextIO, cast
 
+from mpreg_lab.cells.workflows.lost_changes import Damage
+from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.runs.run import Run
-from mpreg_lab.errors import UnserialisableArgumentError, UnserialisableResultError
+from mpreg_lab.errors import RunError, UnserialisableArgumentError, UnserialisableResultError
+from mpreg_lab.stages.review import find_damage, has_changed_value
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.code_pickling import SAME_PYTHON
 from mpreg_lab.workflow.cache_options import every_step
-from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow, follow
 from mpreg_lab.workflow.plan import function_name, map_steps
 from mpreg_lab.workflow.record import RunStatus, StepRecord
 from mpreg_lab.workflow.steps.blocks import REFUSAL, stayed_in
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.output_codec import Text, decode, find, may_have, unmarked
 from mpreg_lab.workflow.steps.stand_ins import TooManyStepsError, failing_with
 
 _TOO_LONG = TooManyStepsError.__name__
@@ -44,40 +53,114 @@ class HeldOutput:
             self._writers.pop(0)[1]()
 
 
+class _Skipping:
+    """A stream that leaves out some lines, in their order. Others pass, such as those with the time of a run."""
+
+    def __init__(self, stream: TextIO, skipped: str) -> None:
+        self._stream = stream
+        self._skipped = skipped.splitlines(keepends=True)
+        self._begun = ""
+
+    def write(self, text: str) -> int:
+        lines, self._begun = (self._begun + text).splitlines(keepends=True), ""
+        for line in lines:
+            if line in self._skipped:
+                del self._skipped[: self._skipped.index(line) + 1]
+            elif any(each.startswith(line) for each in self._skipped):
+                self._begun = line
+            else:
+                self._stream.write(line)
+        return len(text)
+
+    def end(self) -> None:
+        self._stream.write(self._begun)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+@contextmanager
+def without_repeating(printed: str) -> Iterator[None]:
+    """Drop the prints in this context that the cell has shown as the output of steps, before it knew of a problem."""
+    texts = [part for part in decode(printed) if isinstance(part, Text) and part.notice is None]
+    with ExitStack() as stack:
+        for stream, redirect, is_error in (sys.stdout, redirect_stdout, False), (sys.stderr, redirect_stderr, True):
+            if shown := "".join(unmarked(each.stored) for each in texts if each.is_error is is_error):
+                skipping = _Skipping(stream, shown)
+                stack.callback(skipping.end)
+                stack.enter_context(redirect(cast("TextIO", skipping)))
+        yield
+
+
 class Resumption:
     """What the run of a cell that waits leaves to that cell.
 
     Args:
+        variables: Those that the cell reads.
         needed: If the notebook runs lines below the steps, the variables that must come back from the nodes.
         held: Is the same for all parts of the cell.
 
     Attributes:
         rest: What remains to do, after `decide`. None: nothing, or the cell fails.
+        damage: What the lost changes have made doubtful, as far as they are known.
+        error: What the cell raises, because it cannot make up for these. None: it need not.
+        shown: The output that the cell has shown of the lines that run again.
     """
 
-    def __init__(self, uses: Uses, needed: Collection[str], held: HeldOutput) -> None:
-        self._uses = uses
+    def __init__(
+        self, outcome: Outcome, variables: Mapping[str, object], needed: Collection[str], held: HeldOutput
+    ) -> None:
+        self._outcome = outcome
+        self._uses = outcome.uses
+        self._variables = variables
+        self._examined: set[int] = set()
         self._needed = needed
         self._is_decided = False
         self.held = held
         self.rest: Rest | None = None
+        self.damage: Damage | None = None
+        self.error: RunError | None = None
+        self.shown = ""
+
+    def must_hold(self, run: Run, key: int, line: int, printed: str) -> bool:
+        """Whether the output of a step that has ended must wait, because a lost change may let its line run again."""
+        findings = find(printed, Findings) if may_have(printed, Findings) else []
+        if key not in self._examined and any(map(has_changed_value, findings)):
+            self._examined.update(row for row, status in enumerate(list(run.record.table.status)) if status.ended)
+            try:
+                self.damage = find_damage(self._outcome, self._variables, run)
+            except Exception:  # noqa: BLE001  # Other threads are changing the run, and perhaps the user's values.
+                self._examined.clear()
+                return True
+        return self.damage is not None and line >= self.damage.line
 
     def decide(self, run: Run) -> Rest | None:
         """Return what remains after a run that has ended. Only the first call examines the run."""
         if not self._is_decided and run.done:
             self._is_decided = True
+            self.damage = find_damage(self._outcome, self._variables, run)
             if (progress := self._progress_of(run)) is not None:
                 self.rest = rest_of(run.cell[0], self._uses, progress)
+            if self.damage is not None and self.rest is None:
+                self.error = refuse(run, self._uses, self.damage)
+            elif self.damage is not None and self.rest is not None:
+                text = "the notebook has computed it again, because a step had changed a copy. Use its variable"
+                _withdraw(run, self._uses, self.rest.groups, RunError(f"this result is not in the run: {text}"))
         return self.rest
 
     def _progress_of(self, run: Run) -> Progress | None:
         """Return how far a run has come. None: it is complete, or has failed for another reason too."""
         uses = self._uses
         failures = [step for step in run.record.failed if step.fallback is None]
-        if run.status is not (RunStatus.FAILED if failures else RunStatus.DONE) or not all(map(may_resume, failures)):
+        if run.status is not (RunStatus.FAILED if failures else RunStatus.DONE):
             return None
-        wanted = {*self._needed, *_left_for_later_cells(run, uses)}
-        if not failures and not wanted:
+        # A step may only have failed because it lacked a change. Otherwise, its line fails again, in its turn.
+        below = set() if self.damage is None else _groups_from(self.damage.line, uses)
+        failures = [step for step in failures if may_resume(step) or uses.group_of(step.name) not in below]
+        if not all(map(may_resume, failures)):
+            return None
+        wanted = {*self._needed, *_left_for_later_cells(run, self._outcome)}
+        if not (failures or wanted or below):
             return None
         too_long = _groups_of([step for step in failures if _kind_of(step) == _TOO_LONG], uses)
         done, unsent = _done_groups(run, uses), _groups_of(failures, uses) - too_long
@@ -88,7 +171,25 @@ class Resumption:
             if use.group in unsent or use.group not in done:
                 wanted |= use.mentions
         started = [step for step in run.record.steps.values() if step.attempts and _kind_of(step) not in _NOT_STARTED]
-        return Progress(done, done | _groups_of(started, uses), unsent, too_long)
+        return Progress(done, done | _groups_of(started, uses), unsent, too_long, self.damage)
+
+
+def refuse(run: Run, uses: Uses, damage: Damage) -> RunError:
+    """Take the results from the first lost change on out of a run, as if that line had failed. Return the error."""
+    error = RunError(damage.text, run=run)
+    error.add_note("The notebook cannot repeat the lines, so it uses no result from this line on.")
+    run.record.add_notices([Notice(NoticeKind.LOST_CHANGE, (damage.subject,), damage.text)])
+    _withdraw(run, uses, _groups_from(damage.line, uses), RunError(damage.text))
+    return error
+
+
+def _groups_from(line: int, uses: Uses) -> set[int]:
+    return {use.group for use in uses.statements if use.line >= line}
+
+
+def _withdraw(run: Run, uses: Uses, groups: Collection[int], error: Exception) -> None:
+    names = [*run.record.table.names, *(group.name for group in run.record.groups)]
+    run._withdraw([name for name in names if uses.group_of(name) in groups], error)
 
 
 def may_resume(step: StepRecord) -> bool:
@@ -127,9 +228,15 @@ def with_stand_ins(workflow: Workflow, uses: Uses) -> Workflow | None:
     return map_steps(workflow, changed)
 
 
-def _left_for_later_cells(run: Run, uses: Uses) -> list[str]:
-    """Return the variables that have stayed on their nodes although no line has used them, as a lone reader does."""
+def _left_for_later_cells(run: Run, outcome: Outcome) -> list[str]:
+    """Return the variables that have stayed on their nodes. Unless the cell assigns, no line has used them."""
+    uses = outcome.uses
     found = []
+    for name in {name for use in uses.statements for name in use.lasting} if uses.assigns else ():
+        with suppress(Exception):  # Its line has no result. Other results are fetched for the variables anyway.
+            place = outcome.results[name][0]
+            if _is_block(run, place.step) and stayed_in(follow(run._stored(place.step), place)) is not None:
+                found.append(name)
     for use in uses.unread_assignments():
         for name, step in use.outputs.items():
             # Fetching each result would slow down all cells.

@@ -140,18 +140,22 @@ class StepOutput:
         end = None if self._outcome is None else exit_of(self._run)
         resumption = self._resumption
         rest = None if resumption is None else resumption.decide(self._run)
+        refused = None if resumption is None or resumption.error is None else resumption.damage
         for key in sorted(keys_with_output(self._run.record, output), key=self._place):
             line = self._place(key)[0]
             if resumption is not None and rest is not None and line >= min(rest.lines):
                 if line not in rest.lines:  # The others print again.
                     resumption.held.add(line, partial(self._write_held, key, output))
-            elif end is None or line <= end.line:
+                elif key in self._written:
+                    resumption.shown += self._output_of(key, output)
+            elif (end is None or line <= end.line) and (refused is None or line <= refused.line):
                 self._write_in_turn(key, output)
         self._say_what_is_missing()
         if rest is None:
             if resumption is not None:
                 resumption.held.write_above()
-            self._show_last_value(assign)
+            if refused is None:
+                self._show_last_value(assign)
         self._show(encode(*self._open))
 
     def _write_in_turn(self, key: int, output: Mapping[int, str]) -> None:
@@ -214,6 +218,8 @@ class StepOutput:
             if table.status[key] is StepStatus.FAILED and self._loops.may_repeat(table.names[key]):
                 return
             if table.status[key] is StepStatus.FAILED and self._may_resume(table.names[key]):
+                return
+            if self._resumption is not None and self._resumption.must_hold(run, key, line, printed.get(key, "")):
                 return
             self._write_in_turn(key, printed)
             if table.status[key] is StepStatus.FAILED and has_exited(run.record.steps[table.names[key]]):

@@ -19,6 +19,7 @@ from mpreg_lab.notebook.clusters import AnyCluster, is_connection
 from mpreg_lab.notebook.display.run_display import WorkflowPreview, watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
+from mpreg_lab.notebook.output.resumption import without_repeating
 from mpreg_lab.notebook.run_without_steps import RunWithoutSteps
 from mpreg_lab.workflow.record import RunRecord, RunStatus
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
@@ -85,14 +86,18 @@ def assign(submission: Submission, value: object) -> object:
     """Complete the variables of the cell, and return its value.
 
     `CellNames.update` takes the results as soon as a run ends, because failed runs, detached runs and reruns assign
-    too. What is left are the lines with values that cannot be sent, and those that need them.
+    too. What is left are the lines with values that cannot be sent or with lost changes, and those that need them.
     """
     noted = submission.noted
     resumption, noted.resumption = noted.resumption, None
+    if resumption is not None and resumption.error is not None:
+        with submission.built.read.cell.without_traceback():
+            raise resumption.error
     if resumption is None or resumption.rest is None:
         submission.built.read.cell.parts.unassigned |= noted.outcome.left_on_nodes | noted.reported
         return value
-    return ResumedCell(submission, resumption.rest, run_cell).run(shows_runs=value is not None)
+    with without_repeating(resumption.shown):
+        return ResumedCell(submission, resumption.rest, run_cell).run(shows_runs=value is not None)
 
 
 def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:

@@ -37,7 +37,7 @@ class ResumedCell:
         self._rest = rest
         self._run_part = run_part
         self._variables = self._cell.variables if self._cell.options.assign else self._own_variables()
-        self._replacements, self._evaluated = self._built.early.for_lines(rest.lines)
+        self._replacements, self._evaluated = self._built.early.for_lines(rest.lines - rest.stale_lines)
 
     def run(self, *, shows_runs: bool) -> object:
         """Run the remaining lines, and return the value of the cell."""
@@ -85,12 +85,19 @@ class ResumedCell:
         if rest.in_notebook.strip():
             plain = WorkflowOptions(options.notebook, cluster=options.cluster, assign=True)
             last = self._run_part(self._part(plain, rest.in_notebook, rest.reason))
+            self._add_values()
         if rest.on_nodes.strip():
             assigning = dataclasses.replace(options, assign=True, no_assign=False)
             last = self._run_part(self._part(assigning, rest.on_nodes + ("" if rest.has_last else "\npass")))
         if not rest.has_last:
             return self._noted.outcome.value(self._first_run.__getitem__)
         return last if self._cell.parts.run is self._first_run else None
+
+    def _add_values(self) -> None:
+        """Let `run[name]` return what the notebook has assigned, or has changed after its step had returned it."""
+        lines = self._noted.outcome.names
+        names = [name for name in lines if name in self._rest.versions or lines[name] in self._rest.lines]
+        self._cell.parts.add_values({name: self._variables[name] for name in names if name in self._variables})
 
     def _part(self, options: WorkflowOptions, text: str, stays: str = "") -> WorkflowCell:
         part = self._cell.part(options, text[1:], stays)

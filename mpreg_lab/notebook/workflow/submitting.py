@@ -59,7 +59,7 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         noted = record_cell(built)
         if not options.detach:
             _note_placed_lines(built)
-            noted.resumption = Resumption(built.outcome.uses, cell.needed, cell.parts.held)
+            noted.resumption = Resumption(built.outcome, cell.variables, cell.needed, cell.parts.held)
         say_what_ran_here(built, caches=options.cache or client_of(cluster).caches)
 
     workflow = _watched(built, cluster, until_shown)

@@ -18,6 +18,7 @@ from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
+from .array_views import Memory, may_share_memory
 from .object_parts import (
     ITERATORS,
     TABLE_NAMES,
@@ -144,6 +145,19 @@ def shared_parts(
     ):
         return iter(())
     return ((part, path) for part, path in Search(value, addresses, with_cells=with_cells) if id(part) in addresses)
+
+
+def share_objects(first: Any, second: Any) -> bool:
+    """Whether a change of one value can be a change of the other, because they have objects or memory in common."""
+    own, other = places_in(first), places_in(second)
+    if (own.keys() & other.keys()) - {id(UNSEARCHED)}:
+        return True
+    return _has_view_of(own, other) or _has_view_of(other, own)
+
+
+def _has_view_of(views: Places, wholes: Places) -> bool:
+    memory = Memory(part for part, _ in wholes.values())
+    return bool(memory) and any(may_share_memory(part) and memory.around(part) for part, _ in views.values())
 
 
 def _is_list_of_data(value: Any) -> bool:

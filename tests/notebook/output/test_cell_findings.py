@@ -10,6 +10,7 @@ from mpreg_lab.notebook.output import cell_findings
 from mpreg_lab.values.comparing import sharing
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
+from tests.notebook.workflow.everyday_cells import in_plain_python
 
 shell = test_magics.shell
 SLOW_LOOP_S = cell_findings.SLOW_LOOP_S
@@ -55,28 +56,25 @@ def said(shell, text, options="--assign"):
 
 
 LOST = [
-    ("a = load()\nn = hide(a)\nm = count(a)", "", "line 3 has changed a copy of 'a', so line 4"),
-    ("a = load()\nn = hide(a)", "--assign", "line 3 has changed a copy of 'a', so the notebook"),
-    ("n = hide(items=old)", "--assign", "line 2 has changed a copy of 'old', so the notebook"),
-    ("n = 1 + hide(old)\nm = count(old)", "", "line 2 has changed a copy of 'old', so line 3"),
-    ("if count(old):\n    n = hide(old)", "--assign", "line 2 has changed a copy of 'old'"),
-    ("ns = [hide(old) for _ in range(300)]", "", "line 2 has changed a copy of 'old', so the other items"),
-    ("a = load()\nns = [hide(a) for _ in 'ab']", "", "line 3 has changed a copy of 'a', so the other items"),
-    ("t = [[1], [2]]\nns = [hide(row) for row in t]\nn = count(t)", "--no-assign", "line 3 has changed a copy of 't'"),
-    ("t = [load() for _ in 'ab']\nn = hide(t[1])\nm = count(t)", "", "line 3 has changed a copy of 't', so line 4"),
-    ("a = load()\nw = wrap(a)\nn = hide(a)\nm = str(w)", "", "line 4 has changed a copy of 'w', so line 5"),
-    ("t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e[0])\nm = str(t)", "", "line 4 has changed a copy of 't'"),
-    ("u = np.zeros(4) + count(old)\nn = operator.iadd(u[:2], 1)\nm = sum(u)", "", "line 3 has changed a copy of 'u'"),
-    ("a, w = twins()\nn = hide(w.item)\nm = str(a)", "", "line 3 has changed a copy of 'w', which shares objects"),
-    ("n = cells.t.apply(hide)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
-    ("n = hide_first(cells.t)\nm = cells.t.map(len)", "", "line 2 has changed a copy of 'cells', so line 3"),
-    ("a = load()\nn = hide(a)", "", "line 3 has changed a copy of 'a', so the run"),
-    ("a = load()\nm = count(a)\nn = hide(a)", "", "line 4 has changed a copy of 'a', so the run"),
-    (
-        "t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e)\nm = str(t)",
-        "",
-        "line 4 has changed a copy of 'e', so the run",
-    ),
+    ("a = load()\nn = hide(a)\nm = count(a)", "--no-assign"),
+    ("a = load()\nn = hide(a)", "--assign"),
+    ("n = hide(items=old)", "--assign"),
+    ("n = 1 + hide(old)\nm = count(old)", "--no-assign"),
+    ("if count(old):\n    n = hide(old)", "--assign"),
+    ("ns = [hide(old) for _ in range(300)]", "--no-assign"),
+    ("a = load()\nns = [hide(a) for _ in 'ab']", "--no-assign"),
+    ("t = [[1], [2]]\nns = [hide(row) for row in t]\nm = str(t)", "--no-assign"),
+    ("t = [load() for _ in 'ab']\nn = hide(t[1])\nm = str(t)", "--no-assign"),
+    ("a = load()\nw = wrap(a)\nn = hide(a)\nm = str(w)", "--no-assign"),
+    ("a = load()\nw = wrap(a)\nn = hide(a)\nm = str(w)\nw = count(m)", "--assign"),
+    ("t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e[0])\nm = str(t)", "--no-assign"),
+    ("u = np.zeros(4) + count(old)\nn = operator.iadd(u[:2], 1)\nm = sum(u)", "--no-assign"),
+    ("a, w = twins()\nn = hide(w.item)\nm = str(a)", "--no-assign"),
+    ("n = cells.t.apply(hide)\nm = cells.t.map(len)", "--no-assign"),
+    ("n = hide_first(cells.t)\nm = cells.t.map(len)", "--no-assign"),
+    ("a = load()\nn = hide(a)", "--no-assign"),
+    ("a = load()\nm = count(a)\nn = hide(a)", "--no-assign"),
+    ("t = [load() for _ in 'ab']\ne = evens(t)\nn = hide(e)\nm = str(t)", "--no-assign"),
 ]
 UNSEEN = [
     ("a = load()\nw = {'x': a}\nn = count(a)\ne, a = a, 0\ne.append(1)\nm = str(w)", ""),
@@ -91,44 +89,50 @@ UNSEEN = [
 
 
 @on_both
-def test_a_lost_change_gets_one_warning_if_something_would_have_seen_it(notebook):
-    for text, options, start in LOST:
-        lines = [line for line in said(notebook, text, options) if not line.startswith("The notebook keeps")]
+def test_a_line_with_a_lost_change_runs_again_if_something_would_have_seen_it(notebook):
+    for text, options in LOST:
+        plain, _ = in_plain_python(NOTEBOOK, text)
+        names = sorted(plain.keys() & {"a", "e", "m", "n", "ns", "t", "u", "w"})
 
-        assert [line.startswith(start) and "in a plain cell" in line for line in lines] == [True], (text, lines)
-        run(notebook, "for name in ('a', 't', 'u', 'w', 'e'): globals().pop(name, None)")
+        (message,) = [line for line in said(notebook, text, f"{options} -o last") if line.startswith("line")]
+
+        assert "must run once more, because its step has changed a copy" in message, text
+        assert [repr(notebook.user_ns["last"][name]) for name in names] == [repr(plain[name]) for name in names], text
+        assert notebook.user_ns["old"] == plain["old"], text
+        run(notebook, f"for name in {names}: globals().pop(name, None)\n{NOTEBOOK}")
     for text, options in UNSEEN:
         assert [line for line in said(notebook, text, options) if line.startswith("line")] == [], text
         run(notebook, "for name in ('a', 't', 'e'): globals().pop(name, None)")
 
 
-def test_a_cached_step_warns_again_and_names_the_line_that_now_misses_its_change(notebook):
+def test_a_cached_step_still_has_its_finding_for_the_line_that_now_misses_its_change(notebook):
     text = "a = load()\nn = hide(a)"
 
-    (first,) = said(notebook, text, "--cache")
-    (warning,) = said(notebook, f"{text}\nm = count(a)", "--cache -o again")
+    (first,) = said(notebook, text, "--cache --no-assign")
+    (second,) = said(notebook, f"{text}\nm = count(a)", "--cache --no-assign -o again")
 
-    assert run(notebook, "again.record.steps['n'].status") == "cached"
-    assert first.startswith("line 3 has changed a copy of 'a', so the run")
-    assert warning.startswith("line 3 has changed a copy of 'a', so line 4")
-    assert run(notebook, "again.record.steps['n'].printed") == ""
+    assert first == second
+    assert run(notebook, "again['m']") == 4
 
 
 @on_both
 def test_a_method_that_changes_a_variable_of_the_notebook_names_that_variable(notebook):
     run(notebook, "from scipy.stats import qmc\nsampler = qmc.Sobol(1, seed=0)")
 
-    (warning,) = said(notebook, "a = sampler.random(2)\nb = sampler.random(2)")
+    (message,) = said(notebook, "a = sampler.random(2)\nb = sampler.random(2)")
 
-    assert warning.startswith("line 2 has changed a copy of 'sampler', so line 3")
+    assert "has changed a copy of 'sampler'" in message
+    assert run(notebook, "[*a, *b] == [*qmc.Sobol(1, seed=0).random(4)]")
 
 
 def test_items_that_fit_one_model_anew_only_miss_the_notebook_and_those_that_continue_miss_each_other(notebook):
     run(notebook, "from sklearn.linear_model import Ridge, SGDRegressor\nridge, sgd = Ridge(), SGDRegressor()")
     run(notebook, "def score(model, how, y): return getattr(model, how)([[0], [1]], [0, y]).coef_[0]")
 
-    assert "'ridge', so the notebook" in said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "")[0]
-    assert "'sgd', so the other items" in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "")[0]
+    (warning,) = said(notebook, "a = [score(ridge, 'fit', y) for y in (1, 2)]", "--no-assign")
+    assert "'ridge', so the notebook" in warning
+    assert "run once more" in said(notebook, "b = [score(sgd, 'partial_fit', y) for y in (1, 2)]", "--no-assign")[0]
+    assert run(notebook, "sgd.t_") == 5
 
 
 @on_processes
@@ -145,7 +149,7 @@ def test_changes_of_a_node_process_are_named(notebook):
     assert said(notebook, "x = noise()") == []
     notebook.run_cell("np.random.seed(1)", store_history=True)
     for text, words in [
-        ("prepare()", "line 2 has changed 'table' on its node"),
+        ("prepare()", "line 2 must run once more, because its step has changed a copy of 'table'"),
         ("n = count(old)\nconfigure()", "line 3 has changed os.environ"),
         ("x = noise()", "line 2 has used the global generator of numpy.random"),
         ("n = sketch()\nplt.title('a')", "line 2 has left a figure open, but line 3"),

@@ -11,6 +11,7 @@ import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab.cluster.sending import large_values
+from mpreg_lab.errors import RunError
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
@@ -130,11 +131,15 @@ def test_a_model_is_not_read_or_rebuilt_for_each_item(notebook: Notebook, cell: 
 
 
 @pytest.mark.parametrize("method", ["learn", "grow"])
-def test_an_item_that_changes_its_model_gets_a_warning_and_leaves_the_next_a_new_copy(notebook: Notebook, method: str):
-    said = notebook.workflow(f"found = [call(model, {method!r}, number) @ 'here' for number in range(14)]")
+def test_an_item_that_changes_its_model_is_refused_and_leaves_the_next_a_new_copy(notebook, method, monkeypatch):
+    cell = f"found = [call(model, {method!r}, number) @ 'here' for number in range(14)]"
+    with pytest.raises(RunError, match="has changed a copy of 'model'"):
+        notebook.workflow(cell)
+
+    monkeypatch.setattr("mpreg_lab.notebook.output.resumption.find_damage", lambda *_: None)  # To see the results.
+    notebook.workflow(cell)
 
     assert notebook.names["found"] == [number + 1500 + (number >= 8) for number in range(14)]
-    assert "has changed a copy of 'model'" in said
 
 
 def test_an_item_does_not_see_what_another_has_left_outside_the_pickle_of_its_model(notebook: Notebook):

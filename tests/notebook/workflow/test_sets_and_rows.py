@@ -312,10 +312,10 @@ def test_a_selection_of_a_table_keeps_the_lists_in_its_cells(shell, cell):
         "large['a'] = 1\nlarge['b'] = 2\nn = large.tags.map(tag).sum()",
     ],
 )
-def test_a_change_of_such_a_list_names_the_table_that_misses_it(shell, change):
-    messages = said(shell, f"{WORKFLOW}table = customers()\nlarge = table[table.spent > 0].copy()\n{change}")
+def test_a_change_of_such_a_list_reaches_the_table_that_shares_it(shell, change):
+    said(shell, f"{WORKFLOW}table = customers()\nlarge = table[table.spent > 0].copy()\n{change}")
 
-    assert any("has changed a copy of 'table'" in message for message in messages)
+    assert shell.ev("list(table.tags), list(large.tags)") == ([[0], [1, "vip"], [2, "vip"]], [[1, "vip"], [2, "vip"]])
 
 
 def test_sharing_beyond_the_end_of_the_search_gets_a_message(shell, monkeypatch):

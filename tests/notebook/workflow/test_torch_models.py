@@ -68,9 +68,10 @@ def test_a_fan_out_gives_the_numbers_of_plain_python(torch, notebook: Notebook, 
         assert "changed" not in said
 
 
-def test_an_item_that_changes_a_weight_gets_a_warning_and_its_own_copy(torch, notebook: Notebook):
+def test_an_item_that_changes_a_weight_runs_again_in_the_notebook(torch, notebook: Notebook):
     names = notebook.names
-    expected = [names["nudge"](copy.deepcopy(names["net"]), number) for number in range(12)]
+    net = copy.deepcopy(names["net"])
+    expected = [names["nudge"](net, number) for number in range(12)]
 
     said = notebook.workflow("found = [nudge(net, number) for number in range(12)]")
 
