@@ -21,7 +21,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.exits import variables_at
 from mpreg_lab.cells.workflows.left_seeds import left_seeds
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
-from mpreg_lab.cells.workflows.made_functions import attach_functions
+from mpreg_lab.cells.workflows.made_functions import attach_functions, with_original_functions
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Linker, Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
@@ -33,10 +33,10 @@ from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from mpreg_lab.notebook.output.cell_stages import kept_result
-from mpreg_lab.notebook.output.resumption import Resumption
+from mpreg_lab.notebook.output.resumption import Resumption, refuse
 from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
-from mpreg_lab.stages.review import final_steps, observed_in
+from mpreg_lab.stages.review import final_steps, find_damage, observed_in
 from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
@@ -236,6 +236,8 @@ class CellNames:
             run.record.add_notices(as_notices(NoticeKind.CODE, cell.doubts))
             run.record.add_notices(as_notices(NoticeKind.OUTDATED, cell.outdated))
             run.assigned_parts = cell.outcome.parts() if cell.assigns else {}
+            hidden = () if cell.assigns and cell.own_variables is None else tuple(cell.outcome.names)
+            run._arrived.with_own_functions = partial(with_original_functions, self._variables, hidden)
 
     def add_rerun(self, first: Run, rerun: Run) -> None:
         """Note that a run has started again. Has no effect unless it is that of a cell."""
@@ -261,6 +263,7 @@ class CellNames:
     def switch(self, run: Run, rerun: Run) -> None:
         """Note that a cell goes on with another run, before it has taken any names from the first."""
         self._cells[rerun] = self._cells[run]
+        rerun._arrived.with_own_functions = run._arrived.with_own_functions
         self.lineage.follow_rerun(run, rerun, self._cells[run].outcome)
         self._running = [each._replace(run=rerun) if each.run is run else each for each in self._running]
 
@@ -339,6 +342,10 @@ class CellNames:
         outcome = source.cell.outcome
         if source.run is not None and self.is_resumed(source.run):
             return set()  # Its magic calls `assign_finished`.
+        if source.run is not None and source.cell.resumption is None:  # No cell waits that could repeat lines.
+            damage = find_damage(outcome, source.cell.own_variables or self._variables, source.run)
+            if damage is not None:
+                terminal.highlight(str(refuse(source.run, outcome.uses, damage)))
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
                 outcome.finish(source.run._stored)
@@ -396,10 +403,13 @@ class CellNames:
 
         if outcome.generators is not None and outcome.uses.group_of(outcome.generators.step) not in rest.groups:
             outcome.finish(result_of)
-        observed = observed_in(run, outcome, variables) if cell.assigns else None
-        if observed is not None:
+        # A line that has changed a copy runs again, and its change must then reach all that shares the object.
+        observed = observed_in(run, outcome, variables) if cell.assigns or run._withdrawn else None
+        if observed is not None and cell.assigns:
             _follow_seeds(observed, outcome, min(rest.lines))
-        final = outcome.variables(result_of, self._linker(_Source(cell, run, {}, None, set()), observed))[0]
+        so_far = outcome.with_versions(rest.versions) if run._withdrawn else outcome
+        source = _Source(replace(cell, outcome=so_far), run, {}, None, set())
+        final = so_far.variables(result_of, self._linker(source, observed))[0]
         attach_functions(final, outcome.uses, variables)
         for name, step in rest.versions.items():
             if not name.isidentifier():
@@ -498,7 +508,7 @@ class CellNames:
                 missing.append(name)
             elif name in newer or id(self._variables.get(name)) != source.variables[name]:
                 messages.append(f"{name!r} is not assigned from the run, because it got another value meanwhile")
-            elif name in values or name in deleted or name in remote:
+            elif name in values or name in deleted or name in remote or name in outcome.left_on_nodes:
                 replaced.add(name)
                 withheld.discard(name)
                 self.pending.remote.pop(name, None)
@@ -518,7 +528,7 @@ class CellNames:
                 self._variables[name] = with_notebook_functions(values[name], self._variables)
         if missing:
             self._restore(outcome, missing, source.variables)
-            if run.status is RunStatus.DONE:
+            if run.status is RunStatus.DONE and not failed:
                 messages.append(f"Not assigned: {listed(missing, 8)}. {line(causes[0], 300)}")
             elif not source.cell.reported.issuperset(missing):
                 cause = "The cell stops at the failed line" if failed else "The run has not finished their lines"
@@ -748,4 +758,6 @@ def _follow_seeds(observed: Observed, outcome: Outcome, failed_line: int | None)
 
 
 def _failed_lines(run: Run) -> list[int]:
-    return [line_of(step.name, run.cell[1]) for step in run.record.failed if step.fallback is None]
+    failed = [step.name for step in run.record.failed if step.fallback is None]
+    withdrawn = [name for name in run._withdrawn if name in run.record.steps]
+    return [line_of(name, run.cell[1]) for name in (*failed, *withdrawn)]

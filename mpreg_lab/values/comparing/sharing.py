@@ -18,6 +18,7 @@ from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.findings import Path
 
+from .array_views import Memory, may_share_memory
 from .object_parts import (
     ITERATORS,
     TABLE_NAMES,
@@ -146,6 +147,19 @@ def shared_parts(
     return ((part, path) for part, path in Search(value, addresses, with_cells=with_cells) if id(part) in addresses)
 
 
+def share_objects(first: Any, second: Any) -> bool:
+    """Whether a change of one value can be a change of the other, because they have objects or memory in common."""
+    own, other = places_in(first), places_in(second)
+    if (own.keys() & other.keys()) - {id(UNSEARCHED)}:
+        return True
+    return _has_view_of(own, other) or _has_view_of(other, own)
+
+
+def _has_view_of(views: Places, wholes: Places) -> bool:
+    memory = Memory(part for part, _ in wholes.values())
+    return bool(memory) and any(may_share_memory(part) and memory.around(part) for part, _ in views.values())
+
+
 def _is_list_of_data(value: Any) -> bool:
     """Whether a value is a long list of arrays without objects. Its search needs no call in Python for each."""
     if type(value) is not list or len(value) < LONG or type(value[0]).__name__ != "ndarray":
@@ -180,7 +194,7 @@ def figure_of(value: Any) -> Any:
     """Return the figure of which a value is a part, or an array of parts. None for other values."""
     if has_cells(value) and value.size:
         value = value.flat[0]
-    return attribute_of(value, "figure") if _is_drawing(type(value)) else None
+    return attribute_of(value, "figure") if is_drawing(type(value)) else None
 
 
 def occurrences_in(value: Any, closed: Collection[int] = ()) -> Iterator[tuple[Any, Path | None]]:
@@ -239,7 +253,7 @@ def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[t
         return _changing_cells(value, most)
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
         return []
-    return parts_of(value, with_attributes=not _is_drawing(kind))
+    return parts_of(value, with_attributes=not is_drawing(kind))
 
 
 def _can_be_reported(step: Step) -> bool:
@@ -248,7 +262,7 @@ def _can_be_reported(step: Step) -> bool:
     return how in ("item", "attribute", "cell") and (type(key) is int or (type(key) is str and key.isprintable()))
 
 
-def _is_drawing(kind: type) -> bool:
+def is_drawing(kind: type) -> bool:
     """Whether a class is that of a figure or of its parts, which show their data as it was when they were drawn."""
     return any("savefig" in vars(base) or "get_figure" in vars(base) for base in kind.__mro__)
 
