@@ -183,7 +183,7 @@ class CellInOrder:
         imported = {name for name in own if name not in record.writers and not _is_defined(values.get(name))}
         outcome = Outcome(names=own, values=values, imported=imported)
         names = cell_names(self._variables)
-        names.add_values(BuiltCell(outcome, True, None, (), execution, [], []), None)
+        names.add_values(BuiltCell(outcome, True, None, execution, [], []), None)
         execution.cell.record = record
         names.update()
         show_alerts()

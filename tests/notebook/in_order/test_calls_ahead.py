@@ -19,7 +19,8 @@ OVERLAPPING = {
     "printed": ("", "print(slow(1))\nprint('second', slow(2))", 1),
     "around a connection": (
         "import sqlite3; con = sqlite3.connect(':memory:'); con.execute('create table t(x)')",
-        "a = slow(1)\ncon.execute('insert into t values (?)', (a,))\nb = slow(2)\ncon.execute('select * from t').fetchall()",
+        "a = slow(1)\ncon.execute('insert into t values (?)', (a,))\nb = slow(2)\n"
+        "con.execute('select * from t').fetchall()",
         1,
     ),
     "prints in order": (
@@ -35,7 +36,8 @@ OVERLAPPING = {
         1,
     ),
     "file that stays": (
-        "from pathlib import Path; Path('a.txt').write_text('abc')\ndef size(): return slow(len(Path('a.txt').read_text()))",
+        "from pathlib import Path; Path('a.txt').write_text('abc')\n"
+        "def size(): return slow(len(Path('a.txt').read_text()))",
         "a = slow(1)\nb = size()",
         1,
     ),
