@@ -44,6 +44,7 @@ class Facts:
     Attributes:
         late: The global variables of the functions that it may call.
         side_effects: What it may use outside of its variables, each with the reason.
+        unknown: The libraries that it uses, and that are not known to only compute.
         carries: See `Reader`.
         changes_setting: Whether it is known to change a setting of its process.
         may_set: A function that it calls, and whose name suggests such a change. Empty: there is none.
@@ -60,6 +61,7 @@ class Facts:
     effects: Effects = field(default_factory=Effects)
     late: set[str] = field(default_factory=set)
     side_effects: dict[str, Reason] = field(default_factory=dict)
+    unknown: set[str] = field(default_factory=set)
     carries: Reason | None = None
     changes_setting: bool = False
     may_set: str = ""
@@ -228,7 +230,9 @@ class Surveyor(Reader):
         return call.name == "extract" and any(map(self.is_of_one_item, folders))
 
     def _doubt(self, library: str) -> None:
-        self._facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_LIBRARY, library.partition(".")[0]))
+        package = library.partition(".")[0]
+        self._facts.unknown.add(package.lstrip("_"))
+        self._facts.side_effects.setdefault(ANYTHING, Reason(Cause.UNKNOWN_LIBRARY, package))
 
     def on_name(self, value: Value) -> None:
         for each in reach(value) & self._notebook.foreign.keys() if self._notebook.foreign else ():

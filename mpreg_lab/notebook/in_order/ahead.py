@@ -70,6 +70,7 @@ class CallsAhead:
         self._number = add_site(self)
         self._section: Section | None = None
         self._offers: dict[ast.expr, Offer] = {offer.call.node: offer for offer in finished}
+        self._reused = set(finished)
         self._considered: set[ast.expr] = set(self._offers)
         self._in_turn: list[ast.expr] = []
         self._taken: list[ObservedCall] = []
@@ -191,12 +192,13 @@ class CallsAhead:
         # The sites keep this object long after the cell.
         self._section = None
         self._nodes = self._statements = ()
-        for table in (self._timings, self._code, self._considered, self._in_turn):
+        for table in (self._timings, self._code, self._reused, self._considered, self._in_turn):
             table.clear()
         return [offer for offer in finished if offer.result is not None]
 
     def _drop(self, node: ast.expr) -> None:
         if (offer := self._offers.pop(node, None)) is not None:
+            self._reused.discard(offer)
             offer.close()
 
     # --- making offers ---
@@ -404,4 +406,4 @@ class CallsAhead:
         call = offer.call
         statement = nodes[call.position]
         is_whole = call.target is not None or (isinstance(statement, ast.Expr) and statement.value is call.node)
-        return ObservedCall(call.position, offer.code, is_whole, *found)
+        return ObservedCall(call.position, offer.code, is_whole, offer in self._reused, *found)

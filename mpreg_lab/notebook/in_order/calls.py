@@ -131,7 +131,8 @@ class _Finder:
         self._changed |= dict.fromkeys(_data_among(facts.effects.changes), position)
         if _writes(facts):
             self._last_write = position
-        if ANYTHING in facts.side_effects:
+        # The one library of a query or a request is its client, whose calls the reader has understood.
+        if len(facts.unknown) > bool(facts.effects.accesses):
             self._last_unknown = position
         has_loop = isinstance(node, ast.For | ast.While)
         return calls, was_slow or _may_be_slow(facts) or (has_loop and facts.is_work)

@@ -77,12 +77,14 @@ class ObservedCall(NamedTuple):
     Attributes:
         statement: The position of its statement.
         is_whole: Whether it is all the work of that.
+        is_reused: Whether a node has made it for the execution that this one continues.
         began_at: When the clock of `state` began, in seconds since 1970.
     """
 
     statement: int
     code: str
     is_whole: bool
+    is_reused: bool
     state: StepState
     began_at: float
 
@@ -190,12 +192,12 @@ class ObservedRecord(LinesRecord):
 
     def _add_call(self, call: ObservedCall, statement: Statement, of_statement: StepState) -> None:
         table = self.table
-        offset_s = call.began_at - (self.began_at or 0.0)
+        offset_s = max(0.0, call.began_at - (self.began_at or 0.0))  # It can leave just before the first line begins.
         times = {name: getattr(call.state, name) for name in _TIMES}
         state = replace(call.state, **{name: at_s + offset_s for name, at_s in times.items() if at_s is not None})
         if not (state.status.succeeded or state.status is StepStatus.RUNNING):
             return  # The notebook may yet make the call.
-        if offset_s < 0:  # A node has made it for the execution that this one continues.
+        if call.is_reused:
             state = StepState(status=StepStatus.REUSED)
         if state.node is not None and state.node not in self.nodes:
             self.nodes = (*self.nodes, state.node)

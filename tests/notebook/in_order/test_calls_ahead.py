@@ -41,6 +41,13 @@ OVERLAPPING = {
         "a = slow(1)\nb = size()",
         1,
     ),
+    "two queries": (
+        "import contextlib, sqlite3\n"
+        "def total(k):\n    with contextlib.closing(sqlite3.connect(':memory:')) as con:\n"
+        "        return slow(con.execute('select 2 * ?', (k,)).fetchone()[0])",
+        "a = total(1)\nb = total(2)",
+        1,
+    ),
     "result of a class": (
         "class Box:\n    def __init__(self, x): self.x = slow(x)\ndef box(x): return Box(x)",
         "a = box(1)\nb = box(2)\ntype(b) is Box",
