@@ -13,6 +13,7 @@ class Cells:
         self.names = notebook.shell.user_ns
 
     def begin(self, setup: str = "") -> None:
+        self.notebook.shell.extension_manager.reload_extension("mpreg_lab")  # It forgets which cell has set a seed.
         self.notebook.begin(setup)
 
     def run(self, cell: str, flags: str = "") -> Seen:

@@ -216,7 +216,7 @@ def test_graph_has_places_and_true_edges(cells):
     (cluster,) = running_clusters()
     places = run.frame()["node"].to_dict()
     assert places["a"] == "notebook"
-    assert places["b"] in {node.name for node in cluster.nodes}
+    assert places["b"] in cluster.nodes
     assert {name: sorted(step.plan.needs) for name, step in run.record.steps.items()} == {
         "a": [],
         "b": [],
