@@ -8,8 +8,10 @@ Each worker of joblib imports this module, so it must import little.
 
 from __future__ import annotations
 
+import _thread
 import signal
 import sys
+import threading
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -63,6 +65,14 @@ def survive_and_unblock() -> None:
     if sys.platform != "win32":
         survive()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+
+
+def interrupt_main_thread() -> None:
+    """Do what the Stop button does, from another thread."""
+    if sys.platform == "win32":
+        _thread.interrupt_main()
+    else:  # Unlike `interrupt_main`, this also ends a system call.
+        signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
 
 
 def _do_nothing(*_: object) -> None:

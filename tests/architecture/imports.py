@@ -169,8 +169,8 @@ IMPURE_LIBRARIES = {
     "time",
 }
 
-PRIVATE_EXCEPTIONS = {"_threading_local"}
-"""Modules that may be imported in spite of their names. This one implements `threading.local` in Python."""
+PRIVATE_EXCEPTIONS = {"_thread", "_threading_local"}
+"""Modules of the standard library that may be imported in spite of their names."""
 
 STORED_NAMES = {
     ("client.calls.loading", "client.stored_runs"),

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import _thread
-import signal
 import threading
 import time
 from types import TracebackType
 from typing import Self
 
 from mpreg_lab.errors import MpregError, RunCancelledError, RunTimeoutError
+from mpreg_lab.system.interrupts import interrupt_main_thread
 
 _DELIVERY_S = 1.0
 """The longest wait for a signal that has been sent."""
@@ -71,12 +70,4 @@ class Stopper:
             self._reason = self._reason or reason
             if self._can_interrupt:
                 self._is_on_its_way = True
-                _interrupt_main_thread()
-
-
-def _interrupt_main_thread() -> None:
-    main = threading.main_thread().ident
-    if hasattr(signal, "pthread_kill") and main is not None:
-        signal.pthread_kill(main, signal.SIGINT)  # Unlike `interrupt_main`, this also ends a system call.
-    else:
-        _thread.interrupt_main()
+                interrupt_main_thread()

@@ -24,6 +24,7 @@ from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, members
 from mpreg_lab.notebook.in_order.cell_text import CellText, read_text
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
+from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.workflow.steps.attributes import look_up
 
 from .divided_cell import DividedCell, read_or_divide
@@ -60,7 +61,8 @@ def _has_flag_for_steps(cell: WorkflowCell) -> bool:
     if cell.continues is not None or "get_ipython" not in cell.variables:
         return True
     has_flag = options.threads or options.detach or options.cache or options.is_dry or not options.assign
-    return has_flag or settings.current.retries > 0
+    needs_timer = IN_BROWSER and options.timeout is not None  # A tab has no thread that could stop a line.
+    return has_flag or needs_timer or settings.current.retries > 0
 
 
 def _keeps_steps(cluster: AnyCluster | None) -> bool:
