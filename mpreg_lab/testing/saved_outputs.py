@@ -96,8 +96,11 @@ class CellComparison:
         new, saved = without_messages(new, saved, _sanitized)
         if new_lines != saved_lines:  # A step gives a warning another place than the notebook, and repeats it less.
             new, saved = without_python_warnings(new), without_python_warnings(saved)
+        is_in_order = any(map(_is_in_order, new))
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
+        if is_in_order and saved_views:  # As steps, the cell has shown its value inside the view.
+            new, saved_views = [output for output in new if output["output_type"] != "execute_result"], []
         if has_lines_in_notebook and not (new_views and saved_views):
             new_views = saved_views = []  # The release decides whether any line is left for a run.
         has_raised = any(output["output_type"] == "error" for output in new)
@@ -141,7 +144,7 @@ class CellComparison:
             return True
         if html.startswith('<div class="mpreg-cluster-static">'):  # Later cells update it.
             return not self._compares_steps
-        if view is not None and _IN_ORDER.search(view.headline):  # Timing decides where its lines and items ran.
+        if _is_in_order(output):  # Timing decides where its lines and items ran.
             return True
         if output["output_type"] != "display_data":
             return False
@@ -179,6 +182,11 @@ class CellComparison:
             common = [name for name in saved.results if name in new.results]
             for view in (new, saved):
                 view.results = {name: view.results[name] for name in common}
+
+
+def _is_in_order(output: Output) -> bool:
+    view = read_view(output.get("data", {}))
+    return view is not None and _IN_ORDER.search(view.headline) is not None
 
 
 def _sanitized(text: str) -> str:
