@@ -237,7 +237,10 @@ def _may_be_slow(facts: Facts) -> bool:
 
 def _has_loop(node: ast.expr) -> bool:
     """Whether an expression has a loop, which can use all nodes at its turn."""
-    return any(isinstance(part, Comprehension) or getattr(part, "attr", "") in METHODS for part in ast.walk(node))
+    return any(
+        isinstance(part, Comprehension) or getattr(part, "attr", "") in METHODS or getattr(part, "id", "") == "map"
+        for part in ast.walk(node)
+    )
 
 
 def _data_among(objects: set[Object]) -> set[Object]:

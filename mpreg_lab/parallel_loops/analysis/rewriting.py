@@ -51,6 +51,7 @@ NAMED = "named values"
 """The dict in which it stores what `:=` has assigned."""
 RETURNED = "mpreg_place_of_return"
 """The variable with which the parts of a loop in a function say which `return` they have reached."""
+_ITEM = "item"
 _DEEPEST = 4
 """Loops inside so many others stay as they are. Each level doubles the code."""
 _MOST_BLOCKS = 20
@@ -258,11 +259,13 @@ class _Rewriter(ast.NodeTransformer):
     def visit_Call(self, node: ast.Call) -> ast.AST:
         name = getattr(node.func, "attr", None) or getattr(node.func, "id", "")
         original = copied_tree(node) if name in METHODS else node
-        self.generic_visit(node)
         uses_all = name in (_USE_ALL_ITEMS if isinstance(node.func, ast.Name) else _METHODS_THAT_USE_ALL)
         if name == "extend" and isinstance(owner := getattr(node.func, "value", None), ast.Name):
             # A generator that reads the list sees it grow.
             uses_all = sum(getattr(part, "id", "") == owner.id for part in ast.walk(node)) == 1
+        if uses_all and node.args and (choice := self._around_map(node)) is not None:
+            return choice
+        self.generic_visit(node)
         if uses_all and node.args and isinstance(items := node.args[0], ast.GeneratorExp):
             node.args[0] = choice = self._comprehension(items)
             if isinstance(choice, ast.IfExp) and isinstance(node.func, ast.Name):
@@ -271,6 +274,21 @@ class _Rewriter(ast.NodeTransformer):
             number = self._register(WrittenLoop("method", original))
             _redirect(node, number, "method")
         return node
+
+    def _around_map(self, call: ast.Call) -> ast.expr | None:
+        """Turn `list(map(f, xs))` into `list(f(item) for item in xs)`, for the case that the two are equal."""
+        if self._callees is None or self._is_function or self._depth:  # The check is too slow for an inner loop.
+            return None
+        match call.args[0]:
+            case ast.Call(ast.Name("map") as mapper, [function, items], []) as mapped if _is_loop_of(function, items):
+                test = _call(self._callees, "is_plain_map", copied_tree(mapper), copied_tree(function))
+                original = copied_tree(call)
+                value = _at(mapped, ast.Call(function, [ast.Name(_ITEM, ast.Load())], []))
+                level = ast.comprehension(ast.Name(_ITEM, ast.Store()), items, [], 0)
+                call.args[0] = ast.fix_missing_locations(_at(mapped, ast.GeneratorExp(value, [level])))
+                choice: ast.expr = _at(call, ast.IfExp(test, self.visit(call), original))
+                return choice
+        return None
 
     def _comprehension(self, node: Comprehension) -> ast.expr:
         loop = _as_loop(node)
@@ -322,6 +340,18 @@ class _Rewriter(ast.NodeTransformer):
                 return items
         source: ast.expr = _at(items, _call(number, "source", items))
         return source
+
+
+def _is_loop_of(function: ast.expr, items: ast.expr) -> bool:
+    """Whether `map` may have work, and evaluating its function for each item changes nothing."""
+    if isinstance(items, ast.Starred) or bound_by(items) or any(name.id == _ITEM for name in free_names(function)):
+        return False
+    match function:
+        case ast.Lambda(ast.arguments(defaults=[], kw_defaults=[])):
+            return _may_be_slow(ast.Module([ast.Expr(function.body)], []))
+        case ast.Name() | ast.Attribute(ast.Name()):
+            return _may_be_of_user(function)
+    return False
 
 
 def _nested_blocks(node: ast.AST) -> int:

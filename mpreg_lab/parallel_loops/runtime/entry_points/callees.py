@@ -17,8 +17,10 @@ from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
+from mpreg_lab.parallel_loops.runtime.planning.history import own_code
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.support.frames import is_top_level
+from mpreg_lab.values.inspection.bytecode import mentions
 
 _MOST_CALLS = 20
 _PERIOD_S = 0.1
@@ -86,6 +88,12 @@ class Callees:
             return called if copy is None else MethodType(copy, called)
         copy = self._copy_of(call)
         return called if copy is None else MethodType(copy, called)
+
+    @staticmethod
+    def is_plain_map(mapper: object, function: object) -> bool:
+        """Whether `mapper(function, items)` is a loop over all items. Python's `map` ends at a StopIteration."""
+        names = {name for code in own_code(["function"], {"function": function}) for name in mentions(code).names}
+        return mapper is map and function is not next and names.isdisjoint(("next", "__next__", "StopIteration"))
 
     @staticmethod
     def initialised(made: Any, returned: object) -> Any:
