@@ -99,8 +99,10 @@ class CellComparison:
         is_in_order = any(map(_is_in_order, new))
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
-        if is_in_order and saved_views:  # As steps, the cell has shown its value inside the view.
-            new, saved_views = [output for output in new if output["output_type"] != "execute_result"], []
+        if is_in_order and saved_views:
+            saved_views = []
+            if _count_displays(new) > _count_displays(saved):  # As steps, the cell has not displayed its value.
+                new = [output for output in new if output["output_type"] != "execute_result"]
         if has_lines_in_notebook and not (new_views and saved_views):
             new_views = saved_views = []  # The release decides whether any line is left for a run.
         has_raised = any(output["output_type"] == "error" for output in new)
@@ -187,6 +189,10 @@ class CellComparison:
 def _is_in_order(output: Output) -> bool:
     view = read_view(output.get("data", {}))
     return view is not None and _IN_ORDER.search(view.headline) is not None
+
+
+def _count_displays(outputs: Sequence[Output]) -> int:
+    return sum(output["output_type"] in ("display_data", "execute_result") for output in outputs)
 
 
 def _sanitized(text: str) -> str:
