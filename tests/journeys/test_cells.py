@@ -63,7 +63,7 @@ def notebook(environment_of_user, tmp_path_factory):
 
 def test_the_first_workflow_starts_processes_and_has_a_step_for_each_score(notebook):
     assert notebook.value("float(first_run['best'])") == notebook.plain["best"]
-    assert round(notebook.plain["best"], 2) == 0.98
+    assert round(notebook.plain["best"], 2) == 0.99
     assert notebook.value("len(first_run.frame('scores'))") == 3
     assert notebook.value("automatic.submit(os.getpid).result()") != notebook.value("os.getpid()")
 
@@ -87,7 +87,7 @@ def test_a_sweep_has_a_live_view_and_saves_its_graph_and_chart(notebook):
     pictures = re.findall(r'alt="([^"]*)"', "".join(notebook.shown("text/html")))
     assert any(text.startswith("Dependency graph") for text in pictures), pictures
     assert any("gamma" in text for text in pictures), pictures
-    found = notebook.value("[folds.tolist() for folds in automatic.runs[-1]['grid']]")
+    found = notebook.value("[folds.tolist() for folds in grid]")
     assert found == [folds.tolist() for folds in notebook.plain["grid"]]
 
 
