@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import os
 import statistics
+import textwrap
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -196,7 +197,8 @@ def table(surveyed: Report) -> str:
         if found is not None and check.answer_s is not None:
             answer_ms = 1000 * check.answer_s
             figures = f"{answer_ms:4.0f} ms {found.memory_mb:4.0f} MB {found.cpu_share:4.0%} {found.files:5}"
-        lines.append(f"{check.node:7} {check.health:8} {figures}  {check.why}".rstrip())
+        start = f"{check.node:7} {check.health:8} {figures}  "
+        lines += textwrap.wrap(start + check.why, 80, subsequent_indent=" " * len(start))
     answered = [check.found for check in surveyed.checks if check.found is not None]
     if answered:
         machine = answered[0]

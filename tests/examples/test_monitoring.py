@@ -116,3 +116,12 @@ def test_the_table_says_so_when_no_node_answers():
         "a       dead           -       -    -     -  not in the cluster",
         "0 of 1 nodes answered. Dead: a.",
     ]
+
+
+def test_a_long_reason_continues_in_its_column():
+    report = Report((Check("a", Health.HANGING, "considered lost, but process stopped", None),))
+
+    assert table(report).splitlines()[1:3] == [
+        "a       hanging        -       -    -     -  considered lost, but process",
+        "                                             stopped",
+    ]
