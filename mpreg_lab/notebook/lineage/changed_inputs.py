@@ -50,7 +50,9 @@ def ask_cache(lineage: Lineage, executions: list[Execution], variables: Mapping[
             if run is not None and execution.steps and run.status is RunStatus.DONE and run in cluster.runs:
                 asked.append(execution)
                 for step in execution.steps.values():
-                    used.add(run, step)
+                    # A cell that has gone on in the notebook has several runs, and this is its last one.
+                    if step in run.record.steps or run.record.group(step) is not None:
+                        used.add(run, step)
         used.check(cluster._client, variables, _LOOK_UP_S)
         lineage.note_changes(used.reasons)
     return asked
