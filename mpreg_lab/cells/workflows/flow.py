@@ -63,6 +63,7 @@ class Statement:
         inputs: The version of each variable that it needs. None: the value is in the notebook.
         changed: The variables that it changes in place.
         changed_early: Those that the notebook changes instead, when it evaluates the arguments before the run.
+        only_advances: Whether all its changes advance iterators.
         foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
         reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
@@ -92,6 +93,7 @@ class Statement:
     outputs: dict[str, Version] = field(default_factory=dict)
     changed: list[str] = field(default_factory=list)
     changed_early: list[str] = field(default_factory=list)
+    only_advances: bool = True
     foreseen: set[str] = field(default_factory=set)
     reached: dict[str, set[Object]] = field(default_factory=dict)
     late: set[str] = field(default_factory=set)
@@ -619,10 +621,12 @@ class Flow:
             unnamed += [name for name in late if not effects.compared.isdisjoint(reach(self._before(name)))]
         seeing = self._seeing(changes, effects.reads.keys() | late, unnamed)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
-        statement.foreseen.update(seeing)
+        statement.only_advances = self._only_advances(statement, seeing, changes)
         if not seeing or self._are_changed_here(statement, seeing):
+            # They are not foreseen: in `grow(rows[0]) | retries(1)`, the step changes a copy, which its watch reports.
             statement.changed_early = seeing
             return
+        statement.foreseen.update(seeing)
         statement.changed = seeing
         statement.is_block = True
         self._follow_modules(statement, changes)
@@ -649,7 +653,15 @@ class Flow:
         is_placed = self.rules.is_placed is not None and any(map(self.rules.is_placed, statement.effects.reads))
         if is_placed or statement.written.options or self.calls_registered(statement):
             return True
-        return all(has(self._before(name), Trait.ITERATOR) for name in names)
+        return statement.only_advances
+
+    def _only_advances(self, statement: Statement, names: Sequence[str], changes: set[Object]) -> bool:
+        """Whether the variables are iterators, and a statement does not change their items unnoticed."""
+        if not all(has(self._before(name), Trait.ITERATOR) for name in names):
+            return False
+        # A watch cannot trace a changed item to a generator, or to an iterator that is exhausted.
+        untraced = [name for name in names if statement.written.is_fan_out or has(self._before(name), Trait.LOCAL)]
+        return all(Trait.ITERATOR in part.traits for part in changes & reach(union(map(self._before, untraced))))
 
     def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
         """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""

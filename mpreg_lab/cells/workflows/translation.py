@@ -386,6 +386,8 @@ class _Translation:
             return False
         if not (has_work(item) or written.options):
             return False
+        if not statement.only_advances:  # In `[f(row.pop()) for row in rows]`, each block would change a copy.
+            self._flow.rules.never_early.add(statement.node.lineno)
         named = {name.id for name in free_names(item)}
         inputs = _inputs_of_item(statement, item)
         text = self._source.segment(item)
