@@ -48,7 +48,7 @@ def test_the_best_result_is_one_object_under_all_its_names(shell):  # noqa: F811
     [
         ("a = [[1], [2]]", "(v, heavy(v))", "a", "for v, _ in x: v.append(0)", ["'a'", "may change"]),
         ("a = [[1], [2]]", "grow(v)", "a", "", ["may change 'a'"]),
-        ("a = numbers()", "heavy([v])", "a", "", ["'a'"]),
+        ("a = numbers()", "heavy([v])", "a", "del a", ["'a'"]),
         ("random.seed(1)", "heavy([v, random.random()])", "old", "", ["seeded generator"]),
         ("a = b = load()", "heavy(a, v)", "old", "b.append(sum(x))", ["between lines 1 and", "'a'"]),
         ("import matplotlib.pyplot as plt", "plt.plot(heavy([v]))", "old", "plt.show()", ["one figure"]),
@@ -59,6 +59,13 @@ def test_a_fan_out_that_is_one_step_says_why(notebook, above, item, items, below
         (doubt,) = parse(f"{above}\n{fan_out}\n{below}", notebook, assigns=True).doubts
 
         assert all(fact in doubt for fact in [*facts, "one step"]), doubt
+
+
+def test_a_loop_over_a_generator_that_outlasts_the_cell_runs_in_the_notebook(notebook):  # noqa: F811
+    for fan_out in ("x = [heavy([v]) for v in a]", "x = []\nfor v in a: x.append(heavy([v]))"):
+        (doubt,) = parse(f"a = numbers()\n{fan_out}", notebook, assigns=True).doubts
+
+        assert all(fact in doubt for fact in ["'a'", "cannot be sent", "runs in the notebook"]), doubt
 
 
 def test_a_loop_whose_function_reads_its_variable_says_so(notebook):  # noqa: F811

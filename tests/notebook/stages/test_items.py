@@ -113,7 +113,6 @@ COLLECTS = "rows = []\nfor n in months:\n t = load(n)\n rows.append({'sum': tota
         (COLLECTS + "table = pd.DataFrame(rows)\ntable", "table"),
         (COLLECTS + "pd.DataFrame(rows).head()", "pd.DataFrame(rows).head()"),
         (COLLECTS + "print(rows)", "rows"),
-        ("best = {}\nfor n in months:\n if n > 2: break\n best[n] = score(n)\nsize = len(best)", "best"),
         ("best = {}\nfor n in months:\n best[n] = score(n)\nsize = len(best)", "score(n)"),
         ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t)", "total(t)"),
         ("best = {}\nfor n in months:\n t = load(n)\n best[n] = total(t), t['sold'].count()", "total(t)"),
@@ -127,6 +126,15 @@ def test_results_opens_on_what_the_cell_shows_or_else_collects(notebook, cell, k
     run = run_cell(notebook, cell)
 
     assert RunVariables(run).page(run._drawn, ResultsQuery()).key == key
+
+
+def test_results_opens_on_what_a_loop_without_stages_collects(notebook):
+    notebook.begin(SETUP)
+    cell = "best = {}\nfor n in months:\n if n > 2: break\n best[n] = score(n)\nsize = len(best)"
+
+    run = run_cell(notebook, cell, "--no-assign")
+
+    assert RunVariables(run).page(run._drawn, ResultsQuery()).key == "best"
 
 
 @pytest.mark.parametrize("cell", [STAGES, OF_RESULT])
@@ -262,13 +270,18 @@ def test_an_earlier_error_of_the_other_lines_is_raised(notebook):
     assert type(notebook.run("%%mpreg_workflow\nfor n in months:\n print('a' + checked(n))").error) is TypeError
 
 
-def test_after_a_change_that_the_code_does_not_show_the_loop_goes_on_in_order(notebook):
+@pytest.mark.parametrize(
+    ("flags", "said", "left"),
+    [("", "has changed a copy of 'seen'", [1, 2, 3]), ("--no-assign", "has changed 'seen'", [])],
+)
+def test_after_a_change_that_the_code_does_not_show_the_loop_goes_on_in_order(notebook, flags, said, left):
     notebook.begin(SETUP + "import operator\nseen = []\ndef noted(to, n):\n    return len(operator.iadd(to, [n]))")
 
-    seen = notebook.run("%%mpreg_workflow\nout = {}\nfor n in months:\n out[n] = noted(seen, n)")
+    seen = notebook.run(f"%%mpreg_workflow {flags}\nout = {{}}\nfor n in months:\n out[n] = noted(seen, n)")
 
     assert last_run(notebook)["out"] == {1: 1, 2: 2, 3: 3}
-    assert "has changed 'seen'" in seen.printed
+    assert said in seen.printed
+    assert notebook.shell.user_ns["seen"] == left
 
 
 def test_an_item_that_the_loop_has_changed_unseen_is_computed_again(notebook):
