@@ -114,9 +114,10 @@ def _why_in_order(read: ReadCell) -> str:
     flow = read.flow
     if flow is not None and flow.rules.here:
         return flow.rules.reason
-    uses = read.draft.translation()[1].outcome.uses
-    serial = [use for use in uses.statements if use.is_serial and use.line not in read.splitter.lines_with_stages]
-    if not (lines := {use.line for use in serial if not use.is_brief}):
+    translated = read.draft.translation()[1]
+    fan_outs = {line.group for line in translated.lines.values() if line.is_group or line.items is not None}
+    serial = [use for use in translated.outcome.uses.statements if use.is_serial and use.group not in fan_outs]
+    if not (lines := {use.line for use in serial if not use.is_brief} - {*read.splitter.lines_with_stages}):
         return ""
     from mpreg_lab.notebook.parallel.dry_run import loops_in, would_be_parallel  # Most cells have no such loop.
 
