@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support.environments import ROOT, UV
 
-_NEEDED = ("cloudpickle", "msgspec", "threadpoolctl", "websockets", "xxhash")
+_NEEDED = ("cloudpickle", "msgspec", "psutil", "threadpoolctl", "websockets", "xxhash")
 
 
 def installed_pythons() -> dict[int, str]:

@@ -1,6 +1,7 @@
 """A rerun never mixes versions in silence."""
 
 import asyncio
+import linecache
 import sys
 import types
 
@@ -43,7 +44,10 @@ class Notebook:
         self.names["PATH"] = str(self.path)
 
     def cell(self, text):
-        exec(text, self.names)
+        # Like IPython, keep the source. Without it, `append` in `last` would seem to change its argument.
+        file = f"<cell {hash(text)}>"
+        linecache.cache[file] = len(text), None, text.splitlines(keepends=True), file
+        exec(compile(text, file, "exec"), self.names)
 
     def failed_run(self, cluster, text=FAN_OUT):
         self.path.write_text("0")

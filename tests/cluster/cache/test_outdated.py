@@ -214,11 +214,11 @@ def test_a_removed_argument_is_named(analyst):
 
 
 def test_comments_blank_lines_and_moved_lines_change_nothing(analyst):
-    text = PIPELINE + "half = result / 2\n"
-    analyst.run(text)
+    half, twice = "half = result / 2", "twice = result * 2"
+    analyst.run(f"{PIPELINE}{half}\n{twice}")
     analyst.define("\n\n# Moved.\n" + DEFINITIONS.replace('    note("clean")', '    # Why.\n\n    note("clean")'))
 
-    run = analyst.run("# The report.\n\n" + "\n\n".join(reversed(text.splitlines())))
+    run = analyst.run("# The report.\n\n" + "\n\n".join([*PIPELINE.splitlines(), twice, half]))
 
     assert (reasons(run), run["half"]) == ({}, 110)
 
