@@ -45,7 +45,8 @@ def choose_path(cell: WorkflowCell) -> CellText | ReadCell | DividedCell | None:
         return read_or_divide(cell)
     try:
         if is_automatic and not cell.options.always:
-            return read_text(cell.shell, cell.text)
+            text = read_text(cell.shell, cell.text)
+            return text if text.nodes else None
         read = read_quietly(cell)
         if read is None or not (why := _why_in_order(read)):
             return read
