@@ -75,8 +75,10 @@ WITHOUT_CLUSTER = {
 }
 
 
-def unreadable(line: int, text: str, marks: str, reason: str) -> str:
+def unreadable(line: int, text: str, marks: str, reason: str, unassigned: str = "") -> str:
+    note = f"Not assigned: {unassigned}. Line {line} has failed before any step ran" if unassigned else ""
     return f"""
+        {note}
         NotationError: the workflow is invalid
 
         line {line}:
@@ -112,6 +114,7 @@ CELLS: dict[str, tuple[str, str]] = {
             "n = train(row)",
             "          ^^^",
             "this raised NameError: name 'row' is not defined. Did you mean the step 'rows'?",
+            unassigned="rows",
         ),
     ),
     "a function of the cluster inside an argument": (
@@ -133,6 +136,7 @@ CELLS: dict[str, tuple[str, str]] = {
             "    ^^^^",
             "'echo' is a function of the cluster, but expressions call functions of the notebook. Call it in a "
             "separate step, and use its result here",
+            unassigned="a",
         ),
     ),
     "an expression that raises": (
@@ -165,14 +169,22 @@ CELLS: dict[str, tuple[str, str]] = {
     ),
     "an unknown result": (
         "a = echo(1)\nb, a",
-        unreadable(3, "b, a", "^", "this raised NameError: name 'b' is not defined"),
+        unreadable(
+            3,
+            "b, a",
+            "^",
+            "this raised NameError: name 'b' is not defined",
+            unassigned="a",
+        ),
     ),
     "a cycle": (
         "a = echo(c)\nb = echo(a)\nc = echo(b)",
-        """
-        CycleError: steps depend on each other: 'a' needs 'c' needs 'b' needs 'a'. Remove one of these references
-          line 2: a = echo(c)
-        """,
+        unreadable(
+            2,
+            "a = echo(c)",
+            "         ^",
+            "this raised NameError: name 'c' is not defined. Line 4 assigns it: move that line above this one",
+        ),
     ),
     # --- steps that no node can run ---
     "a mistyped function": (
@@ -230,6 +242,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "a function that raises": (
         "rows = echo([])\nn = train(rows)\nafter = echo(n)\nother = echo(1)",
         """
+        Not assigned: n, after, other. The cell stops at the failed line
         Run(4 steps: 2 done, 1 failed, 1 skipped)
         ValueError in step n on node work
           line 3: n = train(rows)
@@ -245,6 +258,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "a function that raises from another error": (
         "a = report([])",
         """
+        Not assigned: a. The cell stops at the failed line
         Run(1 step: 1 failed)
         KeyError in step a on node work
           line 2: a = report([])
@@ -270,6 +284,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "a function that raises a group": (
         "a = both()",
         """
+        Not assigned: a. The cell stops at the failed line
         Run(1 step: 1 failed)
         ExceptionGroup in step a on node work
           line 2: a = both()
@@ -290,6 +305,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "several functions that raise": (
         "a = train([]) | retry(1)\nb = leave()\nc = echos(a, b)",
         """
+        Not assigned: a, b, c. The cell stops at the failed line
         Run(3 steps: 2 failed, 1 skipped)
         2 steps failed: a, b
 
@@ -312,21 +328,10 @@ CELLS: dict[str, tuple[str, str]] = {
         To debug the failed step with its variables: %mpreg debug
         """,
     ),
-    "a result that cannot travel": (
-        "a = lock()\nb = echo(a)",
-        "Run(2 steps: 1 failed, 1 skipped)\nUnserialisableResultError in step a on node work\n  line 2: a = lock()\n\n"
-        "UnserialisableResultError: step 'a': lock returned a value that cannot be sent to another node: "
-        "its result['rows'][0] is a lock (_thread.lock). Return plain data",
-    ),
-    "a generator as result": (
-        "a = numbers()",
-        "Run(1 step: 1 failed)\nUnserialisableResultError in step a on node work\n  line 2: a = numbers()\n\n"
-        "UnserialisableResultError: step 'a': numbers returned a value that cannot be sent to another node: "
-        "its result is a generator. Return plain data",
-    ),
     "a reference to what is not there": (
         "a = echo({'x': 1}) | on('work')\nb = echo(a['y']) | on('ingest')",
         """
+        Not assigned: b. The cell stops at the failed line
         Run(2 steps: 1 done, 1 failed)
         ReferenceValueError in step b on node ingest
           line 3: b = echo(a['y']) | on('ingest')
@@ -337,6 +342,7 @@ CELLS: dict[str, tuple[str, str]] = {
     "a step that takes too long": (
         "a = hang() | timeout(0.5)",
         """
+        Not assigned: a. The cell stops at the failed line
         Run(1 step: 1 failed)
         StepTimeoutError in step a on node work
           line 2: a = hang() | timeout(0.5)
@@ -353,6 +359,7 @@ LINES: dict[str, tuple[str, str]] = {
     "a run that takes too long": (
         "%%mpreg_workflow --timeout 0.5\na = echo(1)\nb = hang()",
         """
+        Not assigned: b. The run has not finished their lines
         Run(2 steps: 1 done, 1 cancelled)
         RunTimeoutError: the run took longer than 0.5 s. In progress: b
         step 'b' was here:
@@ -361,6 +368,24 @@ LINES: dict[str, tuple[str, str]] = {
 
         Available results: a
         """,
+    ),
+    "a result that cannot travel": (
+        "%%mpreg_workflow --no-assign\na = lock()\nb = echo(a)",
+        unreadable(
+            2,
+            "a = lock()",
+            "^^^^^^^^^^",
+            "'echo' is a function of the cluster, but 'a' cannot be sent to a node. Give it plain data",
+        ),
+    ),
+    "a generator as result": (
+        "%%mpreg_workflow --no-assign\na = numbers()\nb = echo(a)",
+        unreadable(
+            2,
+            "a = numbers()",
+            "^^^^^^^^^^^^^",
+            "'echo' is a function of the cluster, but 'a' cannot be sent to a node. Give it plain data",
+        ),
     ),
     "an unknown option": (
         "%%mpreg_workflow --fast\na = echo(1)",
@@ -408,8 +433,12 @@ LINES: dict[str, tuple[str, str]] = {
     ),
     "a dry run of what makes no sense": (
         "%%mpreg_workflow --dry-run\na = echo(b)\nb = echo(a)",
-        "CycleError: steps depend on each other: 'a' needs 'b' needs 'a'. Remove one of these references\n"
-        "  line 2: a = echo(b)",
+        unreadable(
+            2,
+            "a = echo(b)",
+            "         ^",
+            "this raised NameError: name 'b' is not defined. Line 3 assigns it: move that line above this one",
+        ),
     ),
     "an unknown verb": (
         "%mpreg strat 3",

@@ -238,6 +238,11 @@ class Flow:
         names = {root.id for root in roots if isinstance(root, ast.Name) and not statement.inputs.get(root.id, True)}
         return any(not (name in self._namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
 
+    def local_argument(self, function: str) -> str:
+        """Return a variable that a call of a function needs, and that cannot be sent. Empty: there is none."""
+        callers = [each for each in self.steps if function in each.effects.reads]
+        return next((name for each in callers for name in each.inputs if has(each.reached[name], Trait.LOCAL)), "")
+
     def calls_async(self, statement: Statement) -> bool:
         """Whether a statement is the call of an async function. A node awaits it, and the notebook does not."""
         if not isinstance(statement.node, ast.Assign | ast.Expr):
