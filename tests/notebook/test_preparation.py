@@ -93,7 +93,7 @@ def cell(shared: Cell) -> Cell:
 @pytest.mark.parametrize(
     "start",
     [
-        "%%mpreg_workflow --assign\nfound = [born() for _ in range(2)]",
+        "%%mpreg_workflow --always\nfound = [born() for _ in range(2)]",
         "%%mpreg_parallel --always\nfound = []\nfor _ in range(2):\n    found.append(born())",
         "found = parallel_map(lambda _: born(), range(2))",
         "%mpreg start 3 --processes\nfound = on_nodes(born)",

@@ -32,7 +32,7 @@ AGAIN = "%%mpreg_workflow -o again\nrows = load(5) @ 'data'\nmean = score(3, wei
 COMPARED = "again.compare(run)"
 TIMELINE = "run.timeline()"
 CLUSTER = "cluster"
-DETACHED = "%%mpreg_workflow --detach -o detached\nword = late()"
+DETACHED = "%%mpreg_workflow --detach --no-assign -o detached\nword = late()"
 ENDED = """
 detached.on_end(ended.set)
 go.set()

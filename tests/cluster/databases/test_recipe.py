@@ -33,20 +33,22 @@ def test_the_steps_between_the_queries_are_cached_until_the_rows_change(notebook
     assert execute() == (computed, ["1|8|4", "2|10|5"])
 
 
-def test_a_connection_that_the_cell_opens_stays_in_the_notebook(notebook, postgres):
+@pytest.mark.parametrize(("flags", "on_nodes"), [("", "[]"), ("--no-assign", "['total']")])
+def test_a_connection_that_the_cell_opens_stays_in_the_notebook(notebook, postgres, flags, on_nodes):
+    postgres.sql("drop table if exists sums")
     notebook.run("def total_of(sales):\n    return sales.amount.sum()")
-    notebook.run("""
-        %%mpreg_workflow -o run
+    notebook.run(f"""
+        %%mpreg_workflow -o run {flags}
         connection = engine.connect()
         sales = pd.read_sql("select amount from sales where shop = 1", connection)
         total = total_of(sales)
-        connection.execute(sa.text(f"create table sums as select {total}"))
+        connection.execute(sa.text(f"create table sums as select {{total}}"))
         connection.commit()
         connection.close()
     """)
 
     assert postgres.sql("select * from sums") == ["8"]
-    assert notebook.run("print(run.frame().query('node != \"notebook\"').index.tolist())") == "['total']"
+    assert notebook.run("print(run.frame().query('node != \"notebook\"').index.tolist())") == on_nodes
 
 
 def test_a_row_of_an_orm_is_changed_in_the_notebook(notebook, postgres):

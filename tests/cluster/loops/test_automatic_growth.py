@@ -120,10 +120,10 @@ def run(monkeypatch):
 
 @pytest.mark.slow
 def test_each_entrance_adds_the_nodes_that_it_needs_whatever_the_first_cell_has_asked_for(run):
-    run("%%mpreg_workflow --assign --jobs 2\nfound = [threads(n) for n in range(20)]")
+    run("%%mpreg_workflow --always --jobs 2\nfound = [threads(n) for n in range(20)]")
     assert (len(find_cluster().nodes), run.variables["found"]) == (2, [1] * 20)
 
-    run("%%mpreg_workflow --assign\nfound = threads()")
+    run("%%mpreg_workflow --always\nfound = threads()")
     assert (len(find_cluster().nodes), run.variables["found"]) == (4, 8)
 
     run("%%mpreg_parallel --always\nfound = [threads(n) for n in range(5)]")
@@ -132,7 +132,7 @@ def test_each_entrance_adds_the_nodes_that_it_needs_whatever_the_first_cell_has_
     run("mpreg_lab.parallel_map(threads, range(6))")
     assert len(find_cluster().nodes) == 6
 
-    run("%%mpreg_workflow\nitems = numbers(7)\nfound = [threads(n) for n in items]")
+    run("%%mpreg_workflow --always\nitems = numbers(7)\nfound = [threads(n) for n in items]")
     until(lambda: len(find_cluster().nodes) == 7)
 
     run("futures = [mpreg_lab.find_cluster().submit(time.sleep, 3600) for _ in range(8)]")
@@ -143,7 +143,7 @@ def test_each_entrance_adds_the_nodes_that_it_needs_whatever_the_first_cell_has_
 def test_little_memory_keeps_the_cluster_small_and_is_named_once(run, monkeypatch):
     monkeypatch.setattr(automatic_size, "usable_memory_bytes", lambda: GB // 2)
     monkeypatch.setattr(automatic_size, "free_memory_bytes", lambda: 400_000_000)
-    wide = "%%mpreg_workflow --assign\nfound = [process(n) for n in range(12)]"
+    wide = "%%mpreg_workflow --always\nfound = [process(n) for n in range(12)]"
 
     assert "2 nodes instead of 8, because memory is short: 0.4 of 0.5 GB are free" in run(wide)
     assert "memory" not in run(wide)

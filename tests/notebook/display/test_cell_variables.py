@@ -269,7 +269,8 @@ def test_a_list_that_is_one_step_says_why_it_is_gone_after_the_cluster_has_stopp
 @pytest.mark.usefixtures("patient")
 def test_the_end_of_a_cell_asks_only_for_the_types_of_smaller_results(cell, shell):  # noqa: F811
     run(shell, "%mpreg stop\n%mpreg start 1 --processes")
-    ran = cell("small = bytes(scale(15_000_000))\nlarge = bytes(scale(17_000_000))\nlen(small) + len(large)", "")
+    text = "small = bytes(scale(15_000_000))\nlarge = bytes(scale(17_000_000))\nlen(small) + len(large)"
+    ran = cell(text, "--no-assign")
 
     assert saved_list(saved_html(ran))[:2] == [("✓ small", "bytes", "15,000,000 bytes"), ("✓ large", "", "17.0 MB")]
     assert saved_list(ran.to_html())[1] == ("✓ large", "bytes", "17,000,000 bytes")

@@ -27,7 +27,7 @@ pathlib.Path("a.nc").write_text("old")
 def test_steps_and_latency_have_the_main_line_but_nbval_compares_the_first(cell, shell):  # noqa: F811
     run(shell, "def train(rows): return sum(rows)")
 
-    ran = cell("rows = (n for n in range(3))\nmodel = train(rows)\nrest = list(rows)")
+    ran = cell("rows = (n for n in range(3))\nmodel = train(rows)\nrest = list(rows)", "--no-assign")
 
     title = "model = train(rows) …"
     assert title in texts_of(latency_svg(ran._drawn))
@@ -45,8 +45,9 @@ def test_a_shared_file_is_blamed_on_no_single_line_and_the_remedy_works(cell, sh
     writer = "xs = (n for n in [1])\na = meet(store('a.nc', next(xs)))\nprint(list(xs))"
     reader = "ys = (n for n in [1])\nb = meet(size('a.nc') * next(ys))"
 
-    warnings = str(cell(f"{writer}\n{reader}").notices)
+    warnings = str(cell(f"{writer}\n{reader}", "--no-assign").notices)
 
     assert "lines 5, 6 are one step, which has started before lines 2, 3, 4 had ended" in warnings
     assert "after(xs) to line 6" in warnings
-    assert "had ended" not in str(cell(f"{writer}\n{reader} | after(xs)".replace("meet", "abs")).notices)
+    ordered = f"{writer}\n{reader} | after(xs)".replace("meet", "abs")
+    assert "had ended" not in str(cell(ordered, "--no-assign").notices)

@@ -475,7 +475,7 @@ def test_a_detached_run_is_there_at_once_and_its_view_continues(notebook: Notebo
     notebook.click(view, {"kind": "cancel"}, subshell)
 
     notebook.until(lambda m: m["msg_type"] == "comm_msg" and "1 cancelled" in str(m["content"]["data"]))
-    assert notebook.run("print(run.status)") == "cancelled\n"
+    assert notebook.run("print(run.status)") == "Not assigned: a. The run has not finished their lines\ncancelled\n"
 
 
 @pytest.mark.parametrize(

@@ -392,7 +392,7 @@ def test_without_a_cluster_a_cell_uses_the_automatic_one_or_says_how_to_start_no
     assert "%mpreg start node-1=gpu,model --processes" in captured.stdout
     assert not running_clusters()
 
-    assert run(shell, "%%mpreg\nn = abs(-1)")["n"] == 1
+    assert run(shell, "%%mpreg --always\nn = abs(-1)")["n"] == 1
     assert [cluster.name for cluster in running_clusters()] == ["automatic"]
 
 

@@ -25,7 +25,7 @@ def nap(x):
 def hashed(x): return hash(x)
 """
 ALERT = "results may differ from plain Python"
-COPY = """%%mpreg
+COPY = """%%mpreg --no-assign
 import operator
 def hide(items): return len(operator.iadd(items, [0]))
 n = hide(seen)

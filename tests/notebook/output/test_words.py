@@ -160,9 +160,9 @@ def test_a_box_says_new_only_beside_steps_that_are_not(notebook):
 @pytest.mark.parametrize(("in_loop", "below", "is_named"), [("0", "wait(0.8)", False), ("wait(0.8)", "0", True)])
 def test_a_joined_loop_is_only_blamed_for_its_own_time(notebook, monkeypatch, in_loop, below, is_named):
     monkeypatch.setattr(cell_findings, "SLOW_LOOP_S", 0.0)
-    cell = f"%%mpreg\nitems = (n for n in range(3))\nfor n in items:\n a = {in_loop}\n break\nb = list(items), {below}"
+    cell = f"items = (n for n in range(3))\nfor n in items:\n a = {in_loop}\n break\nb = list(items), {below}"
 
-    printed = notebook.run(cell).printed
+    printed = notebook.run(f"%%mpreg --no-assign\n{cell}").printed
 
     assert len(last_run(notebook)._drawn.steps) == 1
     assert ("line 3 is one step" in printed) == is_named
@@ -171,9 +171,9 @@ def test_a_joined_loop_is_only_blamed_for_its_own_time(notebook, monkeypatch, in
 def test_a_warning_about_a_joined_step_does_not_blame_its_first_line(notebook):
     notebook.run("np.random.seed(1)\ndef draw(_): return getattr(getattr(np, 'ran' + 'dom'), 'rand')()")
 
-    seen = notebook.run("%%mpreg --assign\nitems = (n for n in range(3))\na = list(items)\nb = draw(list(items))")
+    seen = notebook.run("%%mpreg\nitems = (n for n in range(3))\na = list(items)\nb = draw(list(items))\ndel items")
 
-    assert "lines 2, 3, 4 are one step, which has used the global generator" in seen.printed + seen.said
+    assert "lines 2, 3, 4, 5 are one step, which has used the global generator" in seen.printed + seen.said
 
 
 def test_a_copied_view_in_a_joined_step_has_its_own_line(notebook):

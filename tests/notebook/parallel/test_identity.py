@@ -5,7 +5,7 @@ import textwrap
 
 import pytest
 
-PARALLEL, WORKFLOW = "%%mpreg_parallel --always", "%%mpreg_workflow --assign"
+PARALLEL, WORKFLOW = "%%mpreg_parallel --always", "%%mpreg_workflow --always"
 under_both = pytest.mark.parametrize("magic", [PARALLEL, WORKFLOW], ids=["parallel", "workflow"])
 EACH = "found = [pick(item) for item in items]"
 
@@ -89,7 +89,7 @@ def test_a_function_finds_its_item_among_the_elements_of_a_variable(notebook, ma
 
         assert answer == [2, 2, 2], item
         assert seen.here == 0, (item, seen.reasons)
-        assert ("`is`" in seen.printed + seen.said) == (magic == WORKFLOW), item
+        assert "`is`" not in seen.printed + seen.said, item
 
 
 @under_both
@@ -124,12 +124,6 @@ def test_a_comparison_with_a_marker_or_within_an_item_leaves_the_items_apart(not
 
         assert (answer, seen.here) == ([3, 3, 3], 0), picked
         assert "`is`" not in seen.printed + seen.said, picked
-
-
-def test_a_cell_of_steps_only_says_that_its_function_compares_copies(notebook):
-    seen, _ = after(notebook, "%%mpreg_workflow", picking("", "[0]", OTHERS), EACH, "0")
-
-    assert "line 2 compares objects of 'items' with `is`" in seen.printed + seen.said
 
 
 # --- views ---
@@ -262,8 +256,10 @@ def test_the_function_of_a_module_knows_its_own_object_among_the_items(notebook,
     assert after(notebook, magic, setup, EACH, "found")[1] == [True, False, False]
 
 
-def test_a_step_that_changes_the_copy_of_an_object_of_a_module_is_named(notebook, catalogue):
+def test_a_line_that_changes_the_copy_of_an_object_of_a_module_is_repeated(notebook, catalogue):
     setup = f"{catalogue}\nimport operator\ndef extend(each): return len(operator.iadd(each.prices, [9]))"
-    seen, _ = after(notebook, WORKFLOW, setup, "first = shop.product(0)\ncount = extend(first)\ndel first\n0", "0")
+    cell = "first = shop.product(0)\ncount = extend(first)\ndel first\n0"
+    seen, answer = after(notebook, WORKFLOW, setup, cell, "shop.product(0).prices.count(9)")
 
-    assert "line 3 has changed a copy of 'shop_catalogue.PRODUCTS'" in seen.printed + seen.said
+    assert "line 3 must run once more" in seen.printed
+    assert answer == 1

@@ -112,7 +112,6 @@ def test_the_exports_of_a_loop_name_its_items_and_no_batch(notebook):
         assert not re.search(r"\[1\]|Batch|Packed", text)
     assert "elmelm" in run.to_html()
     assert [(line.number, line.parts) for line in run.record.loop.lines] == [(3, ""), (4, "work, after")]
-    assert [(line.number, line.stages) for line in run.record.loop.lines] == [(3, ""), (4, "work, after")]
 
 
 def test_a_failure_names_its_iteration_even_beyond_the_kept_ones(notebook, monkeypatch):
