@@ -94,9 +94,10 @@ class CellComparison:
         new_lines, saved_lines = _lines_in_notebook(new), _lines_in_notebook(saved)
         has_lines_in_notebook = bool(new_lines or saved_lines)
         new, saved = without_messages(new, saved, _sanitized)
-        if new_lines != saved_lines:  # A step gives a warning another place than the notebook, and repeats it less.
-            new, saved = without_python_warnings(new), without_python_warnings(saved)
         is_in_order = any(map(_is_in_order, new))
+        # A step gives a warning another place than the notebook, and repeats it less.
+        if new_lines != saved_lines or is_in_order != any(map(_is_in_order, saved)):
+            new, saved = without_python_warnings(new), without_python_warnings(saved)
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
         if is_in_order and saved_views:
@@ -166,6 +167,8 @@ class CellComparison:
             new.printed = saved.printed = []  # Which step has this warning depends on where the steps have run.
         if hints is None:  # The run is not that of a cell.
             return
+        if not new.results:  # A cell that assigns shows only the value of its last line.
+            saved.results = {}
         is_divided = is_divided or is_divided_differently(new, saved)
         leave_out_stages(new, saved, set(hints["lines"]), self.sources)
         match_errors_of_stages(new, saved, has_raised=has_raised, has_failed=hints.get("has_failed", False))

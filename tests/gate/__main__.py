@@ -73,7 +73,7 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
     def check_one(checker: Checker, program: Program) -> None:
         started_s = time.monotonic()
         if options.eager:
-            verdict = checker.check_eagerly(program, released, reasons)
+            verdict = checker.check_eagerly(program, released, reasons, failing)
         else:
             verdict = checker.check(program, released, reasons, failing=failing, draws_all=options.weekly)
         verdicts[program.name] = verdict

@@ -111,13 +111,16 @@ class Checker:
             verdict.findings += self._changes_by_graph(program, now, plain_runs)  # No reason excuses these.
         return verdict
 
-    def check_eagerly(self, program: Program, record: Record, reasons: list[Reason]) -> Verdict:
+    def check_eagerly(self, program: Program, record: Record, reasons: list[Reason], failing: Container[str]) -> Verdict:
         """Compare the results of a program's cells in order when they use nodes. They are too brief for that."""
         released = record.facts_of(program) or []
         once = replace(program, cells=tuple(cell for cell in program.cells if not cell.is_repeat))
         eager = self._outcomes(once, Way.EAGER, [])
         released = released[: len(eager)]
         worse = [each for each in findings_in(once, eager, record.release, released) if each.aspect == "result"]
+        if f"{program.name} --eager" in failing:
+            text = "it passes. Remove it from failing.toml"
+            worse = [] if worse else [Finding(program.name, PYTHON, 1, "failing", text)]
         lost = lost_overlaps(once, eager, record.release, released)
         return _verdict_on([*faults_in(once, eager), *worse, *lost], reasons)
 

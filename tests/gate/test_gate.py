@@ -97,7 +97,8 @@ def test_each_reason_names_programs_that_exist():
 
 
 def test_each_failing_program_must_equal_python_once_it_is_repaired():
-    assert read_failing().keys() <= {program.name for program in PROGRAMS if program.is_exact}
+    exact = {program.name for program in PROGRAMS if program.is_exact}
+    assert read_failing().keys() <= exact | {f"{program.name} --eager" for program in PROGRAMS}
 
 
 def test_the_crossings_have_each_pair():

@@ -38,7 +38,7 @@ class Seen:
 
     Attributes:
         error: The type of its exception, and `error_text` its message.
-        printed: Its standard output and, outside of workflows, the values that it shows.
+        printed: Its standard output and, unless its lines are steps, the values that it shows.
         messages: Its standard error.
         outputs: What a notebook saves of a workflow cell.
         variables: Descriptions of all variables after it. Without `--assign`, these include the results of its run.
@@ -147,7 +147,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
             seen.messages += output["text"]
         elif output.get("name") == "stdout":
             seen.printed += output["text"]
-        elif flags is None and not _is_saved_view(output):  # Calls show their run only if they are slow.
+        elif (flags is None or seen.is_in_order) and not _is_saved_view(output):  # Only slow calls show their run.
             seen.printed += output["data"].get("text/plain", "") + "\n"
     # Tracebacks differ between versions of Python.
     if flags is not None and not (cell.prints_times or cell.is_repeat or seen.error):
