@@ -39,7 +39,7 @@ def ordered_effect(loop: ast.For, work: Sequence[ast.AST], variables: Mapping[st
     # A request whose reply is used asks something, as that to a language model does.
     only_sends = Place.SERVICE in places and any(isinstance(each, ast.Expr) for each in work)
     if Place.DATABASE in places or only_sends:
-        return Reason(0, f"writes to {'a service' if only_sends else 'a database'}, in order", Cause.DEPENDENT)
+        return Reason(0, f"writes to {'a service' if only_sends else 'a database'}", Cause.DEPENDENT)
     text = _shared_file(facts)
     return Reason(0, text, Cause.FILES) if text else None
 
