@@ -50,13 +50,27 @@ class _Png:
     def __init__(self, figure: Any) -> None:
         self._figure = figure
 
-    def __call__(self) -> bytes:
+    def __call__(self) -> bytes | None:
+        if _has_only_other_formats():
+            return None
         file = io.BytesIO()
         self._figure.savefig(file, format="png", bbox_inches="tight")
         return file.getvalue()
 
     def __reduce__(self) -> Any:
         return type(None), ()
+
+
+def _has_only_other_formats() -> bool:
+    """Whether IPython draws figures itself, and not as PNG, as after `set_matplotlib_formats("svg")`."""
+    get_shell = getattr(sys.modules.get("IPython"), "get_ipython", None)
+    shell = None if get_shell is None else get_shell()
+    if shell is None:
+        return False
+    figure_class = sys.modules["matplotlib.figure"].Figure
+    formatters = shell.display_formatter.formatters
+    kinds = {kind for kind, formatter in formatters.items() if figure_class in formatter.type_printers}
+    return bool(kinds) and "image/png" not in kinds
 
 
 def open_figures() -> list[object]:
