@@ -375,7 +375,7 @@ LINES: dict[str, tuple[str, str]] = {
             2,
             "a = lock()",
             "^^^^^^^^^^",
-            "'echo' is a function of the cluster, but 'a' cannot be sent to a node. Give it plain data",
+            "'echo' is a function of the cluster, but a node cannot send 'a'. Give it plain data",
         ),
     ),
     "a generator as result": (
@@ -384,7 +384,7 @@ LINES: dict[str, tuple[str, str]] = {
             2,
             "a = numbers()",
             "^^^^^^^^^^^^^",
-            "'echo' is a function of the cluster, but 'a' cannot be sent to a node. Give it plain data",
+            "'echo' is a function of the cluster, but a node cannot send 'a'. Give it plain data",
         ),
     ),
     "an unknown option": (

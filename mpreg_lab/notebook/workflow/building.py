@@ -280,9 +280,7 @@ def _hint_for_name(read: ReadCell, error: NotationError) -> str:
         return "\n    ".join([f"{message}:", *advice]) if advice else message
     if not nested and missing in _functions(asked):
         if name := read.flow.local_argument(missing):
-            return (
-                f"{missing!r} is a function of the cluster, but {name!r} cannot be sent to a node. Give it plain data"
-            )
+            return f"{missing!r} is a function of the cluster, but a node cannot send {name!r}. Give it plain data"
         message = f"{missing!r} is a function of the cluster, but expressions call functions of the notebook"
         return f"{message}. Call it in a separate step, and use its result here"
     return hint_for(missing, read.cell.variables, () if read.cluster is None else read.cluster.runs.records)

@@ -100,7 +100,7 @@ def test_the_cache_and_its_checks_work_on_threads(shell, said):  # noqa: F811
 @pytest.mark.slow
 def test_only_the_cell_with_the_flag_runs_in_the_notebook(shell, said):  # noqa: F811
     for flag in ("--threads", "", "--threads", "--jobs 1"):
-        said(f"%%mpreg {flag} -o done\nwhere = process()")
+        said(f"%%mpreg --always {flag} -o done\nwhere = process()")
 
         assert (shell.ev("done['where']") == os.getpid()) == (flag == "--threads")
 
