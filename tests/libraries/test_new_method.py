@@ -43,8 +43,9 @@ answers = {
     "futures": "'for_futures' has changed" in said("for n in range(40): cluster.submit(swap_in_future, n).result()"),
     "parallel": "which the loop changes" in said("%%mpreg_parallel --dry-run\\nfor n in range(4):\\n    swap_small(n)"),
 }
-said("%%mpreg_workflow --no-assign -o run\\nrow = np.ones(3)\\nrow.byteswap(True)")
-answers["workflow"] = shell.user_ns["run"]["row"].tobytes() == shell.user_ns["small"].byteswap().tobytes()
+cell = "%%mpreg_workflow\\nrow = np.ones(3)\\nsize = row.byteswap(True).size"
+answers["workflow"] = "once more" not in said(cell)
+assert shell.user_ns["row"].tobytes() == shell.user_ns["small"].byteswap().tobytes()
 said("cluster.stop()\\n%mpreg stop --all")
 with open("answers.json", "w") as file:
     json.dump(answers, file)
