@@ -31,9 +31,10 @@ _FOR_KERNEL = (
     *("mpreg_lab.workflow.plan", "mpreg_lab.protocol.messages", "mpreg_lab.values.payload"),
     *("mpreg_lab.engine.calling.invoke", "mpreg_lab.client.runs.run", "mpreg_lab.client.sync", "mpreg_lab.node.node"),
     *("mpreg_lab.cluster.local", "mpreg_lab.cluster.processes", "websockets.asyncio.client"),
-    *("websockets.asyncio.server", "mpreg_lab.cells.workflows.notation", "mpreg_lab.notebook.magics.dispatch"),
+    *("websockets.asyncio.server", "mpreg_lab.cells.workflows.notation", "mpreg_lab.parallel_loops.runtime.loop"),
+    "mpreg_lab.notebook.magics.dispatch",
     *("mpreg_lab.notebook.kernel.waiting", "mpreg_lab.notebook.rebinding", "mpreg_lab.view.reports.text", "ipywidgets"),
-    *("anywidget", "mpreg_lab.notebook.widgets.run_view", "mpreg_lab.parallel_loops.runtime.loop"),
+    *("anywidget", "mpreg_lab.notebook.widgets.run_view"),
 )
 """The portions: each module follows those that it needs."""
 _IDLE_S = 0.1

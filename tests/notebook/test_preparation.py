@@ -293,7 +293,7 @@ def test_a_cell_does_not_wait_for_libraries_that_it_does_not_use(tmp_path: Path)
         cell("""
             %load_ext mpreg_lab
             [template] = children()
-            get_ipython().run_cell_magic("mpreg_workflow", "--assign", "found = [born() for _ in range(2)]")
+            get_ipython().run_cell_magic("mpreg_workflow", "--always", "found = [born() for _ in range(2)]")
             assert found == [template] * 2
         """)
 
@@ -319,7 +319,7 @@ def _is_alive(process: psutil.Process) -> bool:
 
 def test_an_idle_kernel_imports_what_the_first_workflow_needs(tmp_path: Path):
     with notebook(tmp_path, "%load_ext mpreg_lab") as cell:
-        while cell("print('mpreg_lab.parallel_loops.runtime.loop' in sys.modules)") != "True":
+        while cell("print('mpreg_lab.notebook.widgets.run_view' in sys.modules)") != "True":
             time.sleep(0.5)
         cell("from mpreg_lab.notebook import preparation\nhad = set(sys.modules)")
 
@@ -346,7 +346,7 @@ def test_a_first_cell_imports_widgets_while_its_nodes_start_and_only_if_it_shows
     with notebook(tmp_path, "%load_ext mpreg_lab\n%mpreg config prepare off") as cell:
         cell(FIRST_IMPORTER)
 
-        cell(f"%%mpreg_workflow {flag}\nfound = born()")
+        cell(f"%%mpreg_workflow --always {flag}\nfound = born()")
 
         assert cell("print(importers.get('ipywidgets'))") == importer
         beside = "[name for name, by in importers.items() if by == 'mpreg-widgets' and name.startswith('mpreg')]"

@@ -59,13 +59,13 @@ def test_a_cell_of_steps_only_names_its_copy_of_the_stream(notebook):
     assert "uses 'stream'" in messages_of(notebook, f"{WORK}text = stream.getvalue()", "%%mpreg_workflow")
 
 
-def test_the_steps_below_a_new_handler_run_on_the_nodes(notebook):
+def test_a_loop_below_a_new_handler_logs_in_order(notebook):
     notebook.begin(SET_UP)
 
     seen = notebook.run(f"%%mpreg_workflow --assign\n{ADD_HANDLER}{WORK}")
 
-    assert seen.here == 0
-    assert sorted(notebook.shell.ev("stream.getvalue().split()")) == [*"012"]
+    assert seen.here == 3
+    assert notebook.shell.ev("stream.getvalue().split()") == [*"012"]
 
 
 @pytest.mark.parametrize("is_kept", [False, True])

@@ -126,7 +126,7 @@ def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(no
         "same(numbers())": [1, 2],
         "[same(n) | timeout(60 + n) for n in range(size('a.txt') + 1)]": [0],
     }.items():
-        (warning,) = said(notebook, f"used = tool()\nfound = {line}", "-o run")
+        (warning,) = said(notebook, f"used = tool()\nfound = {line}", "--no-assign -o run")
 
         assert notebook.user_ns["run"]["found"] == expected
         is_step = "|" in line or request.node.callspec.id == "threads"
