@@ -34,6 +34,8 @@ NOTES = (
     r"line \d+: the notebook has made the calls inside the arguments",
     r"line \d+: the items .*, so they are one step",
     IN_NOTEBOOK,
+    rf"{_PLACE}, so the notebook runs the cell in order, and nodes work ahead",
+    r"line \d+: .* runs before the lines above it, because ",
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
     # A warning about the call of a step. Its place decides how often Python shows it.
     rf"(?:{OWN_PLACE}|<workflow>:[^:\n]+): .*\n(?:\S.*\n)*?  ",

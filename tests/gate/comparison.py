@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import msgspec
 import nbformat
-from nbval.plugin import IPyNbCell, get_sanitize_patterns
+from nbval.plugin import IPyNbCell, coalesce_streams, get_sanitize_patterns
 
 from tests.gate.kernels import Output
 from tests.gate.programs import Cell, Program
@@ -255,6 +255,6 @@ def nbval_difference(code: str, seen: Seen, saved: list[Output]) -> str:
     """Return why nbval, with the plugin of the package, fails a cell. Empty: it passes."""
     cell = type.__call__(_SavedCell, code)  # pytest reserves the ordinary call for its collectors.
     new = [output | {"metadata": seen.metadata} for output in seen.outputs]
-    if cell.compare_outputs(nbformat.from_dict(new), nbformat.from_dict(saved)):
+    if cell.compare_outputs(*(coalesce_streams(nbformat.from_dict(each)) for each in (new, saved))):
         return ""
     return cell.difference or cell.comparison_traceback[0]

@@ -30,6 +30,8 @@ _UNSTEADY = {
     r"has run \d+ of its items": "has run some of its items",
 }
 """What differs between two runs of a cell, and its replacement."""
+_BACK_IN_ORDER = re.compile(r"(?m)^line \d.*the loop runs in order, because .*\n")
+"""Timing decides whether a loop of a cell in order has tried the nodes."""
 
 
 @dataclass
@@ -144,7 +146,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
         if output["output_type"] == "error":
             seen.error, seen.error_text = output["ename"], output["evalue"]
         elif output.get("name") == "stderr":
-            seen.messages += output["text"]
+            seen.messages += _BACK_IN_ORDER.sub("", output["text"]) if seen.is_in_order else output["text"]
         elif output.get("name") == "stdout":
             seen.printed += output["text"]
         elif (flags is None or seen.is_in_order) and not _is_saved_view(output):  # Only slow calls show their run.
