@@ -37,18 +37,23 @@ class ShellMessage(NamedTuple):
 def read_message(session: Any, frames: Any) -> ShellMessage:
     """Describe a message, which the kernel can still receive afterwards."""
     context = contextvars.copy_context()
+    kind, content = peek(session, frames)
+    match content:
+        case {"comm_id": str(comm_id), "data": {"method": method}} if (control := _control(comm_id)) is not None:
+            return ShellMessage(frames, kind, context, control, is_change=method == "update")
+    return ShellMessage(frames, kind, context)
+
+
+def peek(session: Any, frames: Any) -> tuple[str, object]:
+    """Return the kind of a message, and its content if it is for a widget. See `ShellMessage.kind`."""
     try:
         _, parts = session.feed_identities(frames, copy=False)
         # With its content, the session would note the signature, and refuse it the next time.
         message = session.deserialize(parts, content=False, copy=False)
         kind = str(message["header"]["msg_type"])
-        content = session.unpack(message["content"]) if kind == "comm_msg" else None
+        return kind, session.unpack(message["content"]) if kind == "comm_msg" else None
     except (KeyError, TypeError, ValueError):
-        return ShellMessage(frames, "", context)
-    match content:
-        case {"comm_id": str(comm_id), "data": {"method": method}} if (control := _control(comm_id)) is not None:
-            return ShellMessage(frames, kind, context, control, is_change=method == "update")
-    return ShellMessage(frames, kind, context)
+        return "", None
 
 
 def is_in_callback(kernel: Any) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextvars
 import threading
+from contextlib import ExitStack
 from typing import Any
 
 from mpreg_lab import runtime
@@ -11,6 +12,7 @@ from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, graph_views, in_progress
 from mpreg_lab.notebook.kernel import current_cell
+from mpreg_lab.notebook.kernel.busy_cell import early_messages
 from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.summaries.statements import ObservedRecord
@@ -39,12 +41,15 @@ class LiveView:
         self._saved = CellOutput()
         self._stopped = threading.Event()
         self._drawing = threading.Lock()
+        self._is_asked = False
+        self._until_stop = ExitStack()
         self._view = RunView(
             self._record,
             cancel=lambda: self._header.cancel(),
             stack=lambda row: self._header.stack(self._record, row),
             fetch=lambda step: variables.result(self._record, step),
             items=variables.page,
+            refresh=self._refresh,
             folds_when_done=settings.current.finished == "folded",
             **actions,
         )
@@ -52,6 +57,9 @@ class LiveView:
         guard.widgets.add(self._view)
         graph_views.add(self)
         current_cell.release_with_cell(self._release)
+
+    def _refresh(self) -> None:
+        self._is_asked = True
 
     def _release(self) -> None:
         graph_views.discard(self)
@@ -74,6 +82,7 @@ class LiveView:
         self._begin_updates()
 
     def _begin_updates(self) -> None:
+        self._until_stop.enter_context(early_messages(self._view.model_id, self._view.receive_early))
         here = contextvars.copy_context().run  # The context identifies the cell for the kernel.
         threading.Thread(target=here, args=(self._follow, self._stopped), name="mpreg-graph", daemon=True).start()
 
@@ -92,8 +101,8 @@ class LiveView:
             began_s = runtime.thread_time()
             with self._drawing:
                 version = self._header.version()
-                if (is_behind or version != shown) and not stopped.is_set():
-                    shown = version
+                if (is_behind or self._is_asked or version != shown) and not stopped.is_set():
+                    shown, self._is_asked = version, False
                     is_behind = bool(self._guard.draw(lambda: self._update(self._header.record())))
             rest_s = max(EVERY_S, _REST * (runtime.thread_time() - began_s))
 
@@ -117,6 +126,7 @@ class LiveView:
     def stop(self) -> None:
         """End the updates, and wait for one that is in progress."""
         self._stopped.set()
+        self._until_stop.close()
         with self._drawing:
             pass
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import sys
 import uuid
+from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -64,7 +65,8 @@ class View(anywidget.AnyWidget):
             self._esm, self._css = source("loader.js"), ""
         super().__init__(model_id=comm_id, _comm_id=comm_id, _code=code, **traits)
         self._saved_output: Callable[[], dict[str, str]] | None = None
-        self.on_msg(self._receive)
+        self._received_early = deque[object]()
+        self.on_msg(self._receive_from_kernel)
         if IN_BROWSER:
             from mpreg_lab import browser
 
@@ -91,6 +93,17 @@ class View(anywidget.AnyWidget):
         if self.comm is not None:
             self._saved_output = output
             self.saved = {"version": self.saved.get("version", 0) + 1}
+
+    def receive_early(self, content: object) -> None:
+        """Handle a custom message that the kernel has yet to deliver. It is ignored then."""
+        self._received_early.append(content)
+        self._receive(self, content, [])
+
+    def _receive_from_kernel(self, widget: object, content: Any, buffers: object) -> None:
+        if self._received_early and self._received_early[0] == content:
+            self._received_early.popleft()
+        else:
+            self._receive(widget, content, buffers)
 
     def _receive(self, widget: object, content: Any, buffers: object) -> None:
         if content == {"kind": "saved"} and self._saved_output is not None:
