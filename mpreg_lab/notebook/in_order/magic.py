@@ -18,7 +18,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import ViewGuard, guard_of
-from mpreg_lab.errors import MagicError
+from mpreg_lab.errors import MagicError, RunCancelledError, RunTimeoutError
 from mpreg_lab.notebook.clusters import Notebook, runs_of_cells
 from mpreg_lab.notebook.display.progress_display import graph_headers
 from mpreg_lab.notebook.display.run_display import show_alerts
@@ -26,6 +26,7 @@ from mpreg_lab.notebook.lineage.cell_log import log_of
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
 from mpreg_lab.notebook.lineage.executions import Execution
 from mpreg_lab.notebook.output import outlets
+from mpreg_lab.notebook.output.errors import displayed_as
 from mpreg_lab.notebook.parallel.header import CellHeader
 from mpreg_lab.notebook.parallel.live_view import LiveView
 from mpreg_lab.notebook.parallel.observed_run import CellVariables
@@ -102,8 +103,11 @@ class CellInOrder:
             outlets.show(run._bundle(), raw=True)
         if ending.failure is None:
             return ending.value
-        self.text.show_as_in_python(self.shell, ending.failure.error)
-        raise ending.failure.error
+        error = ending.failure.error
+        if isinstance(error, RunCancelledError | RunTimeoutError):  # The magic would say that nothing was started.
+            raise displayed_as(error, error._render_traceback_())
+        self.text.show_as_in_python(self.shell, error)
+        raise error
 
     def _execute(
         self,
