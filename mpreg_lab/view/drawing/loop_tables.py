@@ -40,7 +40,7 @@ _BORDER_PX = 7.0
 _AFTER_NAME_PX = 14.0
 _MORE_PX = 92.0
 """The width of the label of the band."""
-_SEPARATOR = re.compile(r"[/\\ _.\-]")
+_SEPARATOR = re.compile(r"[/\\ _\-]|(?<!\d)\.")  # Without `0.`, the rest of `0.944` would be another number.
 
 
 class TableVariable(msgspec.Struct, frozen=True):

@@ -8,6 +8,7 @@ import pytest
 from mpreg_lab.notebook.widgets.run_view import RunView
 from mpreg_lab.view.drawing.graph import page_scene, svg
 from mpreg_lab.view.drawing.legend import shown_states
+from mpreg_lab.view.drawing.loop_tables import ValueTexts
 from mpreg_lab.view.reports import figures
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
 from mpreg_lab.workflow.model import Group
@@ -194,3 +195,9 @@ def test_saved_pictures_have_the_table_as_text():
 
     assert [texts.count(text) for text in ("<b>&", "rome", "make_tidy", "<Bad>")] == [1] * 4
     assert "<Bad>" in [text.get_text() for text in figures.graph(record).axes[0].texts]
+
+
+def test_a_value_that_is_too_wide_keeps_the_beginning_of_its_number():
+    texts = ValueTexts(["[0.944, 0.989, 0.978, 0.967, 1]", "[0.956, 0.933, 0.922, 0.911, 2]"])
+
+    assert texts.fitted(0, texts.whole_px - 1).startswith("[0.944")
