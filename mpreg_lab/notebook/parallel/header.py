@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from mpreg_lab.client.runs.stuck import RunningStep
 from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.notebook.display.progress_display import store_hint
-from mpreg_lab.view.summaries.statements import ObservedRecord
+from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedRecord
 
 from .observer import Observer
 
@@ -88,6 +88,8 @@ class CellHeader:
         batch = record.batches.get(row)
         progress = self._progress
         run = None if progress is None else progress.run
+        if batch is None and record.table.node[row] not in (None, NOTEBOOK):
+            return "  A node makes this call ahead of its turn. Its stack is not available"
         if batch is None:
             return "  This runs in the notebook. Stop the cell to see the current line"
         if run is None or run.table is not batch.table:

@@ -137,6 +137,8 @@ class CellVariables:
             return values[key]
         step = record.steps.get(StepName(key))
         names = [name for name in record.variables_of(step._key) if name in values] if step else []
+        if not names and record.status is RunStatus.RUNNING:
+            raise SavedRunError(f"the notebook has the value of {code_of(record, key)} when its line has had its turn")
         if not names:
             raise SavedRunError(f"the notebook has no variable with the value of {code_of(record, key)}")
         return values[names[0]] if len(names) == 1 else {name: values[name] for name in names}

@@ -166,7 +166,7 @@ class Observer:
             loop.began_s = runtime.monotonic()
             loop.running = execution
             return
-        if execution.has_used_nodes or execution.logbook.is_sweep:
+        if execution.has_used_nodes or _is_sweep(execution, written):
             loop.log = execution.logbook.log
             loop.executions += 1
             self._done += loop.log.done
@@ -260,6 +260,11 @@ def _reason_of(execution: LoopExecution, written: WrittenLoop) -> str:
     return f"in {written.line.function}(), {cause_of(written.line, reason, 'the loop')}"
 
 
+def _is_sweep(execution: LoopExecution, written: WrittenLoop) -> bool:
+    """Whether a loop has a table wherever it runs. One like `max(x.mean() for x in xs)` keeps no results for it."""
+    return execution.logbook.is_sweep and (written.kind == "for" or execution.collected is not None)
+
+
 def _uses_nodes(execution: LoopExecution | None) -> bool:
     if execution is None:
         return False
@@ -269,7 +274,7 @@ def _uses_nodes(execution: LoopExecution | None) -> bool:
 
 def _observed(loop: _Loop) -> ObservedLoop | None:
     running = loop.running
-    is_shown = running is not None and (running.logbook.is_sweep or _uses_nodes(running))
+    is_shown = running is not None and (_is_sweep(running, loop.written) or _uses_nodes(running))
     log = running.logbook.log if running is not None and is_shown else loop.log
     if log is None:
         return None

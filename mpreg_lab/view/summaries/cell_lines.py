@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence, Set
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -36,6 +36,8 @@ class LinesRecord(RunRecord):
     """The number of the items of a loop that are no steps, by their status, for the row of its first step."""
     with_helpers: tuple[StepTable, _Lines] | None = None
     """If helpers compute arguments, the table in which all steps have their own times. See `by_calls`."""
+    collectors: Set[int] = frozenset()
+    """The rows of the statements whose time is that of their items and calls, which have rows too."""
 
     def title(self, step: str) -> str:
         code = code_of(self, step)
@@ -96,8 +98,11 @@ def by_calls(record: RunRecord) -> tuple[RunRecord, Sequence[int]]:
     """Return a record in which each call has its own time, and for each of its rows that of the line in `record`.
 
     In `by_lines`, the line `top(eigvals(a))` has the times of its longer step. Here, `top` has its own times, and the
-    argument is a function that is named after its code, unless it is too brief to be measured.
+    argument is a function that is named after its code, unless it is too brief to be measured. A statement that only
+    collects the results of other rows is no call.
     """
+    if isinstance(record, LinesRecord) and record.collectors:
+        return _without_collectors(record)
     if not isinstance(record, LinesRecord) or record.with_helpers is None or record.cell is None:
         return record, range(len(record.table))
     whole, lines = record.with_helpers
@@ -119,6 +124,17 @@ def by_calls(record: RunRecord) -> tuple[RunRecord, Sequence[int]]:
     vars(calls).update(vars(record), table=whole.selected(keys, needs))
     calls.table.functions = functions
     return calls, rows
+
+
+def _without_collectors(record: LinesRecord) -> tuple[RunRecord, Sequence[int]]:
+    table = record.table
+    kept = [row for row in range(len(table)) if row not in record.collectors]
+    position = {row: index for index, row in enumerate(kept)}
+    position |= {row: position[table.needs[row][-1]] for row in record.collectors}  # Its last item stands for it.
+    needs = [tuple([position[need] for need in table.needs[row]]) for row in kept]
+    calls = RunRecord()
+    vars(calls).update(vars(record), table=table.selected(kept, needs))
+    return calls, kept
 
 
 def _reword(table: StepTable, cell: CellLines) -> None:

@@ -7,7 +7,7 @@ sweep, is a stage of its statement.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -21,6 +21,7 @@ from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, StepTabl
 
 from .cell_lines import LinesRecord
 from .iterations import IterationsRecord
+from .slot_times import covered_s
 
 if TYPE_CHECKING:
     from .gain import Verdict
@@ -28,6 +29,8 @@ if TYPE_CHECKING:
 
 NOTEBOOK = NodeName("notebook")
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
+_MOSTLY = 0.8
+"""If its items and calls take this share of a statement's time, Latency leaves it out. It would count them twice."""
 
 
 class Statement(NamedTuple):
@@ -137,6 +140,7 @@ class ObservedRecord(LinesRecord):
         for loop in loops:
             if loop.iterations.logged:
                 self._add_loop(loop, statements[loop.statement], loop.iterations.log.began_at - began_at)
+        self.collectors = set(self._collectors(loops))
 
     @property
     def headline(self) -> str:
@@ -189,6 +193,29 @@ class ObservedRecord(LinesRecord):
             is_single = all(cells.keys() <= {"result"} for cells in rows)
             found[name] = [cells.get("result") for cells in rows] if is_single else rows
         return found
+
+    def _collectors(self, loops: Sequence[ObservedLoop]) -> Iterator[int]:
+        table = self.table
+        of_loops: dict[int, list[tuple[float, float]]] = {}
+        for loop in loops:
+            if len(loop.iterations.logged) == loop.iterations.total:  # Otherwise, only its statement has all its time.
+                began_s = loop.iterations.log.began_at - (self.began_at or 0.0)
+                of_loops.setdefault(loop.statement, []).append((began_s, began_s + loop.iterations.now_s))
+        for row in range(self._statements):
+            parts = [need for need in table.needs[row] if need >= self._statements]
+            if not parts or (started_s := table.started_s[row]) is None:
+                continue
+            spans = of_loops.get(row, [])
+            for part in filter(self.is_statement, parts):
+                if (part_s := table.started_s[part]) is not None:
+                    spans.append((part_s, table.known_s[part] or part_s))
+            ended_s = table.ended_s[row]
+            if ended_s is None:
+                is_collector = row in of_loops
+            else:
+                is_collector = covered_s(spans, started_s) >= _MOSTLY * (ended_s - started_s)
+            if is_collector:
+                yield row
 
     def _add_call(self, call: ObservedCall, statement: Statement, of_statement: StepState) -> None:
         table = self.table
