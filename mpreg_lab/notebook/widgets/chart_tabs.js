@@ -326,7 +326,7 @@ export class TimelineTab {
     const duration_s = span.end_s - span.start_s;
     const style =
       `left:${percent(span.start_s, end_s)};width:${percent(duration_s, end_s)};` +
-      `top:${bar.row * BAR_ROW_HEIGHT + 4}px;--mpreg-colour:${colour};--mpreg-ink:${ink}`;
+      `top:${bar.row * BAR_ROW_HEIGHT + 4}px;--mpreg-colour:${colour};--mpreg-on-colour:${ink}`;
     if (span.kind !== "running")
       return element("div", {
         class: `mpreg-span mpreg-span-${span.kind}`,

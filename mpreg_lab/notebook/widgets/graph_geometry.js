@@ -81,13 +81,22 @@ function centre({ x, y, width, height }) {
 }
 
 /**
- * The edges between each box of a path and the next one.
+ * The edges between each box of a path and the next one. The arrow to the statement of a loop leads through its table.
  *
  * @param {PictureEdge[]} edges
  * @param {number[]} path
+ * @param {(box: number) => boolean} isTable
  */
-export function edgesAlong(edges, path) {
-  const pairs = new Set(path.slice(1).map((box, i) => `${path[i]} ${box}`));
+export function edgesAlong(edges, path, isTable = () => false) {
+  const drawn = new Set(edges.map(({ source, target }) => `${source} ${target}`));
+  const pairs = new Set(
+    path.flatMap((box, i) => {
+      const direct = `${path[i - 1]} ${box}`;
+      if (drawn.has(direct)) return [direct];
+      const tables = edges.filter(({ source, target }) => target === box && isTable(source));
+      return tables.flatMap(({ source }) => [`${path[i - 1]} ${source}`, `${source} ${box}`]);
+    }),
+  );
   return new Set(edges.flatMap(({ source, target }, edge) => (pairs.has(`${source} ${target}`) ? [edge] : [])));
 }
 

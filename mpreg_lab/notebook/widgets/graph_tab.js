@@ -460,7 +460,7 @@ export class GraphTab {
     this.criticalButton.setAttribute("aria-pressed", String(this.showsCriticalPath));
     const { steps, ran_s } = this.criticalPath;
     const path = this.showsCriticalPath ? steps.map((step) => index.boxOf[step]) : [];
-    const edges = edgesAlong(this.scene.edges, path);
+    const edges = edgesAlong(this.scene.edges, path, (box) => Boolean(this.scene.nodes[box].table));
     this.boxes.forEach(({ group }, i) => {
       group.classList.toggle("mpreg-on-path", path.includes(i));
     });
@@ -664,7 +664,8 @@ export class GraphTab {
     const hasWarned = this.warned.has(node.steps[0]);
     const retried = fanOut?.retried ? fanOut.each : "";
     const facts = [counts ? countsText(counts) : look, progress?.text, retried, hasWarned ? "has warned" : ""];
-    const text = `${node.name}: ${facts.filter(Boolean).join(", ")}`;
+    const place = state.places[index];
+    const text = `${node.name}: ${[...facts, place].filter(Boolean).join(", ")}`;
     const duration_s = counts ? 0 : node.steps.reduce((sum, step) => sum + (ran_s[step] ?? 0), 0);
     const shade = Math.min(1, duration_s / this.longest_s);
     const key = `${look} ${text} ${progress?.share} ${shade.toFixed(2)}`;
@@ -684,12 +685,22 @@ export class GraphTab {
     setText(box.title, text);
     box.group.setAttribute("aria-label", box.canUnfold ? `${text}. F unfolds` : text);
     if (counts) {
-      setText(box.clock, state.tallies[index] ?? "");
+      setText(box.clock, state.tallies[index] || place || "");
     } else if (status === "running") this.runningBoxes.add(index);
     else {
       this.runningBoxes.delete(index);
-      setText(box.clock, duration_s < TIMED_FROM_S ? "" : formatDuration(duration_s));
+      this.showTime(index, duration_s < TIMED_FROM_S ? "" : formatDuration(duration_s));
     }
+  }
+
+  /**
+   * Writes the time of a box after its place.
+   *
+   * @param {number} box
+   * @param {string} time
+   */
+  showTime(box, time) {
+    setText(this.boxes[box].clock, [this.run.state.places[box], time].filter(Boolean).join(" · "));
   }
 
   /**
@@ -797,7 +808,7 @@ export class GraphTab {
     for (const table of this.tables) table.tick();
     for (const box of this.runningBoxes) {
       const running = this.scene.nodes[box].steps.find((step) => this.run.state.steps.status[step] === "running");
-      setText(this.boxes[box].clock, running === undefined ? "" : formatClock(this.run.elapsed_s(running)));
+      this.showTime(box, running === undefined ? "" : formatClock(this.run.elapsed_s(running)));
     }
   }
 }

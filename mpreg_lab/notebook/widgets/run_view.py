@@ -23,6 +23,7 @@ from mpreg_lab.view.drawing.graph import (
     is_too_wide,
     page_scene,
     picture,
+    place_of,
 )
 from mpreg_lab.view.drawing.legend import LOOKS, outdated_results, shown_states
 from mpreg_lab.view.formats.cells import Cell
@@ -478,7 +479,8 @@ class RunView(View):
         outdated = set(outdated_results(self._record))
         squares = {str(i): each.of(table, outdated) for i, each in self._squares.items()}
         widths = [box.width for box in boxes]
-        state = summary.state(self._record, self._folded, widths, steps, self._estimated, squares, tables)
+        places = {str(i): place for i, box in enumerate(boxes) if (place := place_of(self._record, box))}
+        state = summary.state(self._record, self._folded, widths, steps, self._estimated, squares, tables, places)
         if self._record.status is RunStatus.RUNNING:
             state["now_s"] += round(time.monotonic() - self._updated_s, 1)  # Clocks on the page go on from here.
         self.state = self._sendable(state)

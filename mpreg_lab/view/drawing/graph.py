@@ -34,6 +34,7 @@ from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.reasons import reason_on_box
 from mpreg_lab.view.summaries.row_texts import warned_rows
+from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedRecord
 from mpreg_lab.view.summaries.step_states import MOST_LISTED
 from mpreg_lab.view.summaries.stretches import has_dependencies, value_counts
 from mpreg_lab.workflow.cell_lines import CellLine
@@ -61,7 +62,7 @@ from .line_boxes import (
     slowest_line,
     why_whole,
 )
-from .listing import TIME_PX, Entry, lane_path, listing, reading_order
+from .listing import PLACE_PX, TIME_PX, Entry, lane_path, listing, reading_order
 from .loop_rows import TableRows, TableState
 from .loop_svg import TABLE_STYLE, table_parts
 from .loop_tables import ALL_ROWS, LoopTable, TableContent
@@ -452,7 +453,7 @@ def _long_cell_scene(
     if drawing is None or is_listed:
         contents = [content_of(box, is_listed=True) for box in every]
         entries = [_entry(box, content, opened) for box, content in zip(every, contents, strict=True)]
-        drawing = listing(entries, edges, page_px)
+        drawing = listing(entries, edges, page_px, _beside_px(record))
     scene = _scene(record, every, contents, drawing, found, page_px, is_listed=is_listed)
     nodes = tuple([msgspec.structs.replace(node, is_slow=node.steps in cell.slow) for node in scene.nodes])
     slowest = next((_slowest(record, box, page_px) for box in lines if box.steps in cell.slow[:1]), None)
@@ -497,7 +498,7 @@ def _scene(
     """Put the contents into the places of a layout."""
     nodes = tuple(_node(record, *each) for each in zip(every, contents, drawing.boxes, strict=True))
     if is_listed:
-        nodes = tuple(map(_with_time_beside, nodes))
+        nodes = tuple([_with_time_beside(node, _beside_px(record)) for node in nodes])
     loops = {
         i: TableRows(content, node.table)
         for i, (content, node) in enumerate(zip(contents, nodes, strict=True))
@@ -527,10 +528,14 @@ def _scene(
     )
 
 
-def _with_time_beside(node: PictureNode) -> PictureNode:
+def _beside_px(record: RunRecord) -> float:
+    return TIME_PX + PLACE_PX * isinstance(record, ObservedRecord)
+
+
+def _with_time_beside(node: PictureNode, beside_px: float) -> PictureNode:
     if not node.is_low:
         return node
-    return msgspec.structs.replace(node, time_at=(node.x + node.width + TIME_PX, node.y + node.height / 2 + 4))
+    return msgspec.structs.replace(node, time_at=(node.x + node.width + beside_px, node.y + node.height / 2 + 4))
 
 
 def depends_on_page(scene: Drawing) -> bool:
@@ -851,6 +856,24 @@ def _table_node(fold: Fold, content: TableContent, box: Box) -> PictureNode:
     return PictureNode(name, (), (), *place, table.top - box.y, fold.steps, len(fold.steps), None, table)
 
 
+def place_of(record: RunRecord, node: PictureNode) -> str:
+    """Return where the steps of a box have run, if its cell runs in order: `notebook`, or `node-1, node-2`.
+
+    It is empty if they have not begun, and for a low box in the notebook, because a long cell has many of these.
+    """
+    if not isinstance(record, ObservedRecord):
+        return ""
+    table = record.table
+    used = {table.node[row] for row in node.steps if table.started_s[row] is not None}
+    nodes = sorted(name for name in used if name and name != NOTEBOOK)
+    here = [NOTEBOOK] if NOTEBOOK in used and not node.is_low else []
+    names = line(", ".join([*here, *nodes]))
+    room_px = PLACE_PX if node.is_low else max(PLACE_PX, node.width - TIME_PX * (not node.table))
+    if len(nodes) > 1 and text_width(names, SUBLABEL_PX) > room_px:
+        return ", ".join([*here, counted(len(nodes), "node")])
+    return shorten_end(names, room_px, SUBLABEL_PX) if nodes else names
+
+
 def box_facts(record: RunRecord, scene: Scene) -> dict[int, FanOutFacts]:
     """Return the facts of each box of several steps, by its first row."""
     return {
@@ -976,7 +999,7 @@ def svg(
         f'markerUnits="userSpaceOnUse" orient="auto"><path d="M0 .5L7.5 4L0 7.5Z" fill="{EDGE}"/></marker></defs>',
         *(_svg_edge(edge, is_pending=w) for edge, w in zip(scene.edges, waits, strict=True)),
         *(_svg_node(node, count, record, states) for node, count in others),
-        *(_svg_table(scene.nodes[i], counts[i], rows.of(record, states)) for i, rows in scene.loops.items()),
+        *(_svg_table(record, scene.nodes[i], counts[i], rows.of(record, states)) for i, rows in scene.loops.items()),
         *(_svg_times(node, record, facts.get(node.steps[0])) for node, _ in others if is_timed),
         *(_svg_warning(node) for node, _ in others if warned and not warned.isdisjoint(node.steps)),
         *([_svg_text(escape(note), "k ink", (0, -_NOTE_PX))] if note else ()),
@@ -1041,14 +1064,15 @@ def _svg_node(node: PictureNode, counts: Counter[State], record: RunRecord, stat
     )
 
 
-def _svg_table(node: PictureNode, counts: Counter[State], state: TableState) -> str:
+def _svg_table(record: RunRecord, node: PictureNode, counts: Counter[State], state: TableState) -> str:
     assert node.table is not None
+    above = box_tally(counts, node.width) or escape(place_of(record, node))
     place = f'x="{_number(node.x)}" y="{_number(node.y)}" width="{_number(node.width)}" height="{_number(node.height)}"'
     return "".join(
         [
             f"<g><title>{escape(node.name)}: {_states(counts)}</title>",
             f'<rect class="g{" thick" * node.is_slow}" {place} rx="{_ROUND:g}" fill="#fff" stroke="{EDGE}"/>',
-            _svg_text(box_tally(counts, node.width), "n r", (node.x + node.width, node.y - 3.5)),
+            _svg_text(above, "n r", (node.x + node.width, node.y - 3.5)),
             *table_parts(node.table, state),
             "</g>",
         ]
@@ -1061,14 +1085,13 @@ def box_tally(counts: Mapping[Any, int], width: float) -> str:
 
 
 def _svg_times(node: PictureNode, record: RunRecord, facts: FanOutFacts | None) -> str:
-    """Draw the time of a step above its box, or the facts of a fan-out below its tiles, as fan_out_foot.js does."""
+    """Draw the place and time above its box, or the facts of a fan-out below its tiles, as fan_out_foot.js does."""
     right = node.x + node.width
     if facts is None or node.tiles is None:
         ran_s = sum(StepRecord(record.table, step).ran_s or 0.0 for step in node.steps)
         classes = "n r" + " b ink" * node.is_slow
-        return (
-            _svg_text(duration(ran_s), classes, node.time_at or (right, node.y - 3.5)) if ran_s >= _TIMED_FROM_S else ""
-        )
+        text = " · ".join(filter(None, (escape(place_of(record, node)), duration(ran_s) * (ran_s >= _TIMED_FROM_S))))
+        return _svg_text(text, classes, node.time_at or (right, node.y - 3.5)) if text else ""
     left, right, text_y = node.x + _TILES_LEFT, right - _TILES_LEFT, node.y + node.height - _TILES_BELOW
     parts = [_svg_text(facts.took, "n", (left, text_y)), _svg_text(facts.each, "n r", (right, text_y))]
     bottom, pitch = text_y - LINE_PX + 1, (right - left) / facts.columns

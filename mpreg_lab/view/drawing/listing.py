@@ -12,6 +12,8 @@ from typing import NamedTuple
 
 from .layout import Box, Edge, Layout, Point, Route, Size, neighbours
 
+PLACE_PX = 52.0
+"""The further room beside a box for the name of its node."""
 TIME_PX = 64.0
 """The space on the right of the boxes for their times."""
 _GAP_PX = 4.0
@@ -49,13 +51,13 @@ def reading_order(ranks: Sequence[int], edges: Sequence[Edge]) -> list[int]:
     return order
 
 
-def listing(entries: Sequence[Entry], edges: Sequence[Edge], page_px: float) -> Layout:
-    """Place the boxes in their order, in which all edges must lead down."""
+def listing(entries: Sequence[Entry], edges: Sequence[Edge], page_px: float, beside_px: float = TIME_PX) -> Layout:
+    """Place the boxes in their order, in which all edges must lead down. `beside_px` stay free to their right."""
     lanes = _lanes(edges)
     outermost = max(lanes.values(), default=0)
     pitch_px = min(_LANE_PX, _LANES_PX / max(1, outermost))
     left = float(math.ceil(outermost * pitch_px + _ARROW_PX))
-    width = min(_WIDEST_PX, max(_NARROWEST_PX, page_px - left - TIME_PX))
+    width = min(_WIDEST_PX, max(_NARROWEST_PX, page_px - left - beside_px))
     boxes = []
     top = 0.0
     for entry in entries:
@@ -68,7 +70,7 @@ def listing(entries: Sequence[Entry], edges: Sequence[Edge], page_px: float) -> 
         start = boxes[source].y + boxes[source].height - _PORT_PX
         end = boxes[target].y + _PORT_PX
         routes.append(Route(source, target, ((left, start), (x, start), (x, end), (left, end))))
-    right = left + max(box.width for box in boxes) + TIME_PX
+    right = left + max(box.width for box in boxes) + beside_px
     return Layout(right, top - _GAP_PX, tuple(boxes), tuple(routes))
 
 

@@ -167,6 +167,7 @@ class RunState(msgspec.Struct, frozen=True):
         members: The number of steps in each of these boxes, by status.
         squares: The squares of each of these boxes.
         tables: The rows of those that are loops.
+        places: Where the steps of a box run, by its index. Only a cell that runs in order has them.
     """
 
     status: RunStatus
@@ -188,6 +189,7 @@ class RunState(msgspec.Struct, frozen=True):
     """The progress that running steps have reported, by the index of the step as a string."""
     folded: dict[str, StepStatus]
     tallies: dict[str, str]
+    places: dict[str, str]
     members: dict[str, dict[str, int]]
     squares: dict[str, list[Square]]
     tables: dict[str, TableState]
@@ -353,6 +355,7 @@ def state(
     estimated: Callable[[RunRecord], Estimate | None] | None = None,
     squares: dict[str, list[Square]] | None = None,
     tables: dict[str, TableState] | None = None,
+    places: dict[str, str] | None = None,
 ) -> dict[str, Any]:
     """Return the current state of a run as plain JSON: a RunState.
 
@@ -397,6 +400,7 @@ def state(
             outdated=outdated_results(record),
             warned=_warned(record, folded or {}),
             tallies={str(box): box_tally(inside, widths[box]) for box, inside in boxes.items() if widths},
+            places=places or {},
         )
     )
 

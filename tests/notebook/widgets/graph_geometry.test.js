@@ -54,6 +54,8 @@ test("an arrow key that leads nowhere stays where it is", () => {
 test("the edges along a path are those between its neighbours", () => {
   assert.deepEqual(edgesAlong(EDGES, [0, 2, 3]), new Set([1, 3]));
   assert.deepEqual(edgesAlong(EDGES, [0]), new Set());
+  const isTable = (/** @type {number} */ box) => box === 2;
+  assert.deepEqual(edgesAlong(EDGES, [0, 3], isTable), new Set([1, 3]));
 });
 
 test("scrolling shows all of a range, or its beginning if it is too long", () => {
