@@ -1,9 +1,10 @@
 """The first cell of the README and the first tutorial in JupyterLab: run with a kernel, and reopened without one."""
 
 import re
+from itertools import combinations
 
 import nbformat
-from playwright.sync_api import expect
+from playwright.sync_api import Locator, expect
 
 from tests.browser.lab import ROOT, Lab, notebook_of
 from tests.docs.pages import blocks
@@ -15,6 +16,7 @@ WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
 )
 README = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
 START, FIRST, SWEEP, SLOW, CLUSTER, _, _, LOAD, _ = README
+SEVERAL_PLACES = re.compile(r", node-\d|\d+ nodes")
 UNTIL_PREPARED = """
 import asyncio, sys
 from mpreg_lab.cluster.templates import is_template_importing
@@ -31,22 +33,39 @@ def start_like_a_reader(lab: Lab, imports: int) -> None:
     lab.start_from(imports + 1)
 
 
+def assert_side_by_side(view: Locator, call: str) -> None:
+    """Two bars of a call overlap in the timeline, in different rows."""
+    bars = view.locator(f'.mpreg-bar[title^="{call}"]')
+    expect(bars.first).to_be_visible()
+    areas = bars.evaluate_all("bars => bars.map((bar) => bar.getBoundingClientRect().toJSON())")
+    pairs = [(one, other) for one, other in combinations(areas, 2) if one["top"] != other["top"]]
+    assert any(one["left"] < other["right"] and other["left"] < one["right"] for one, other in pairs), areas
+
+
 def test_the_first_cell_of_the_readme_runs_its_loop_as_parallel_steps(lab: Lab):
     lab.open("readme.ipynb", notebook_of([START, FIRST]))
     start_like_a_reader(lab, 0)
     view = lab.output(1).locator(".mpreg-run")
 
     expect(view.locator(".mpreg-node.mpreg-done").first).to_be_visible(timeout=lab.wait_ms)
-    all_done = view.locator(".mpreg-headline", has_text=re.compile(r"(\d+) steps: \1 done"))
+    all_done = view.locator(".mpreg-headline", has_text="4 statements: 4 done")
     lab.record("readme_graph", view, until=all_done)
     assert lab.finished()
-    for step in ("scores[0]", "scores[1]", "scores[2]", "best"):
-        expect(view.get_by_role("button", name=step).first).to_be_visible()
-    assert "one step:" not in view.text_content()
+    expect(view.locator(".mpreg-headline")).to_have_text("4 statements: 4 done · 3 iterations")
+    for name in ("X, y", "pixels", "scores", "best"):
+        expect(view.get_by_role("button", name=name).first).to_be_visible()
+    expect(view.get_by_role("gridcell", name=re.compile(r"C=[\d.]+: done"))).to_have_count(3)
+    expect(view.locator(".mpreg-loop .mpreg-clock")).to_contain_text(SEVERAL_PLACES)
+    assert "in order" not in view.text_content()
+    lab.screenshot("readme_first", lab.cell(1))
+
+    view.get_by_role("tab", name="Timeline").click()
+    assert_side_by_side(view, "model_selection.cross_val_score")
+    lab.screenshot("readme_timeline", view)
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("0.98")
-    expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["0.938", "0.969", "0.981"])
+    expect(view.locator(".mpreg-items tbody tr")).to_contain_text(["0.94985", "0.983826", "0.989395"])
 
 
 def test_the_load_test_of_the_readme_marks_the_killed_node(lab: Lab):
@@ -72,7 +91,11 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     expect(tab).to_contain_text("p90")
     expect(tab).to_contain_text("Where the time went")
     expect(tab).to_contain_text("without the wait for a busy slot")
+    expect(tab).not_to_contain_text("grid =", use_inner_text=True)  # Its time is that of its items.
     lab.screenshot("readme_latency", view)
+
+    view.get_by_role("tab", name="Timeline").click()
+    assert_side_by_side(view, "model_selection.cross_val_score")
 
 
 def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):

@@ -7,8 +7,13 @@ from playwright.sync_api import expect
 from tests.browser.lab import ROOT, notebook_of
 from tests.docs.pages import blocks
 
-WHOLE = "%%mpreg\nsold = 0\nfor name in 'abc':\n    sold += total(sales_of(name))\n    if sold > 6:\n        break"
-TIMED = """%%mpreg_workflow --assign
+WHOLE = """%%mpreg --always
+sold = 0
+for name in "abc":
+    sold += total(sales_of(name))
+    if sold > 6:
+        break"""
+TIMED = """%%mpreg_workflow --always
 import time
 start = time.time()
 sums = {}
