@@ -20,7 +20,7 @@ async def fetch(i):
 def plot(pages): return Figure()
 async def forever(): await asyncio.Event().wait()
 """
-BATCH = """%%mpreg_workflow -o batch
+BATCH = """%%mpreg_workflow --no-assign -o batch
 pages = [fetch(i) for i in range(250)]
 fig = plot(pages)
 total = sum(pages)

@@ -23,7 +23,7 @@ def table(items): return pd.DataFrame({"item": items})
 def parse(rows): raise ValueError("no number: 'n/a'")
 """
 SMALL = "%%mpreg_workflow\nrows = load(5)\nlast = load(rows)"
-FAN_OUT = """%%mpreg_workflow
+FAN_OUT = """%%mpreg_workflow --no-assign
 rows = load(5)
 spare = load(rows)
 items = [work(rows, i) for i in range(60)]

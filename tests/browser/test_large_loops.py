@@ -38,7 +38,7 @@ MARKUP = "<img src=x> $a$"
 LOOP = f"""texts = [f"ride {{n}}" for n in range(1_000_000)]
 texts[654_321] = {MARKUP!r}
 sizes = list(cluster.map(parse, texts))"""
-FAN_OUT = "%%mpreg_workflow\ntrials = [trial(n) for n in range({})]\nsummary = table(trials)"
+FAN_OUT = "%%mpreg_workflow --no-assign\ntrials = [trial(n) for n in range({})]\nsummary = table(trials)"
 CROWDED = """from mpreg_lab.notebook.widgets.run_view import RunView
 from tests.view.test_large_runs import loop
 

@@ -23,7 +23,7 @@ LIMIT = 4""",
     "%mpreg graph",
     "LIMIT = 3",
     "seen = [2, 1]",
-    "%%mpreg\nseen.extend(read(2))\nprint('extended')",
+    "%%mpreg\nimport operator\ndef hide(items): return len(operator.iadd(items, read(2)))\nsize = hide(seen)",
     "%%mpreg_parallel --always --threads -j 4\nscores = []\nfor depth in range(8):\n    scores.append(score(depth))",
 ]
 OUTDATED = re.compile("mpreg-outdated")
@@ -60,7 +60,7 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
     expect(lab.output(3).locator(".mpreg-warning")).to_contain_text("'squares' is outdated")
 
     assert lab.run_from(6)
-    expect(lab.output(7).locator(".mpreg-warning")).to_contain_text("works on a copy of 'seen'")
+    expect(lab.output(7).locator(".mpreg-warning")).to_contain_text("has changed a copy of 'seen'")
     expect(lab.output(7).locator(".mpreg-header")).to_contain_text("results may differ from plain Python")
     expect(lab.output(7).locator(".mpreg-head-mark svg")).to_have_class(OUTDATED)
     chart = 'img[alt^="line 3: for depth"]'

@@ -20,7 +20,7 @@ def score(df, alpha):
     if alpha > 5:
         warnings.warn("no convergence")
     return df.rate.max() / alpha"""
-CELL = """%%mpreg_workflow --assign
+CELL = """%%mpreg_workflow
 df = load()
 df = df.dropna()
 df["rate"] = df.fare / df.km
@@ -36,10 +36,10 @@ print("best", max(scores))"""
 
 @pytest.mark.weekly
 def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
-    later = ["len(df)", "%%mpreg_workflow -o run\ndf = df.head(1)\nfirst = df.km.sum()", "first"]
+    later = ["len(df)", "%%mpreg_workflow -o run\ndf = df.head(1)\nfirst = df.km.sum()", "len(df), float(first)"]
     lab.open("ordinary.ipynb", notebook_of([SETUP, CELL, *later]))
 
-    assert not lab.run_all()  # The last cell raises NameError.
+    assert lab.run_all()
 
     expect(lab.output(1).locator(".mpreg-warned")).to_have_count(1)
     lab.screenshot("ordinary_cell")
@@ -47,8 +47,7 @@ def test_an_ordinary_cell_shows_its_output_and_leaves_its_variables(lab: Lab):
     expect(lab.output(1).locator("img:visible")).to_have_count(1)
     expect(lab.output(1).locator(".mpreg-label", has_text="ax.plot")).to_be_visible()
     expect(lab.output(1).get_by_text("it always runs (")).to_have_count(0)
-    expect(lab.output(3)).to_contain_text("old 'df'")
-    expect(lab.output(4)).to_contain_text('run["first"]')
+    expect(lab.output(4)).to_contain_text("(1, 1.0)")
     cells = lab.save().cells
     saved = "".join("<figure>" if "image/png" in o.get("data", ()) else o.get("text", "") for o in cells[1].outputs)
     assert re.search("3 rides\n.*no convergence.*<figure>best 5.0\n", saved, re.DOTALL)

@@ -41,7 +41,7 @@ def plot(table):
     figure.subplots().bar(table.index, table["units"])
     return figure
 """
-SWEEP = "%%mpreg_workflow\nscores = [score(depth) for depth in range(1, 13)]"
+SWEEP = "%%mpreg_workflow --no-assign\nscores = [score(depth) for depth in range(1, 13)]"
 GRID = """%%mpreg_workflow
 grid = [fit(C, gamma, fold) for C in (0.1, 1, 10, 100, 1000) for gamma in (1e-4, 1e-3, 0.01, 0.1) for fold in range(3)]
 draws = [simulate(seed) for seed in range(200)]

@@ -119,7 +119,7 @@ def test_a_million_rows_are_sorted_filtered_copied_and_downloaded(lab: Lab):
 def test_a_third_parameter_has_a_menu_and_is_saved_as_panels(lab: Lab):
     cells = [
         SETUP.format(flags=""),
-        "%%mpreg\nscores = [fit(C, gamma, kernel) for C in (0.1, 1, 10) "
+        "%%mpreg --no-assign\nscores = [fit(C, gamma, kernel) for C in (0.1, 1, 10) "
         "for gamma in (0.01, 0.1, 1) for kernel in ('poly', 'rbf')]",
         "%%mpreg --assign\nrows = [wide(k) for k in range(1, 5)]",
     ]

@@ -9,7 +9,8 @@ SETUP = "%load_ext mpreg_lab\n%mpreg start 1 --processes\ndef load(): return lis
 
 
 def test_a_result_that_was_not_fetched_is_gone_with_its_cluster(lab: Lab):
-    lab.open("stopped.ipynb", notebook_of([SETUP, "%%mpreg_workflow\nrows = load()\ntotal = sum(rows)", "%mpreg stop"]))
+    cell = "%%mpreg_workflow --no-assign\nrows = load()\ntotal = sum(rows)"
+    lab.open("stopped.ipynb", notebook_of([SETUP, cell, "%mpreg stop"]))
     assert lab.run_all()
     view = view_of(lab, 1)
     view.get_by_role("tab", name="Graph").click()

@@ -26,10 +26,10 @@ GRID = 'scores = [score(model, C) for model in ("svc", "tree") for C in (1, 10)]
 def test_steps_have_labels_and_the_last_result_is_below_the_graph(lab: Lab):
     cells = [
         SETUP,
-        f"%%mpreg_workflow\n{GRID}",
-        f"%%mpreg_workflow\n{GRID}\ntable = table(scores)\nfigure = plot(table)\ntable",
-        f"%%mpreg_workflow\n{GRID}\ntable = table(scores)\nfigure = plot(table)",
-        f"%%mpreg_workflow\n{GRID};",
+        f"%%mpreg_workflow --no-assign\n{GRID}",
+        f"%%mpreg_workflow --no-assign\n{GRID}\ntable = table(scores)\nfigure = plot(table)\ntable",
+        f"%%mpreg_workflow --no-assign\n{GRID}\ntable = table(scores)\nfigure = plot(table)",
+        f"%%mpreg_workflow --no-assign\n{GRID};",
     ]
     lab.open("sweep.ipynb", notebook_of(cells))
     assert lab.run_all()
