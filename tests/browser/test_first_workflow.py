@@ -79,7 +79,8 @@ def test_the_load_test_of_the_readme_marks_the_killed_node(lab: Lab):
 
 def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     lab.open("readme_sweep.ipynb", notebook_of([START, FIRST, SWEEP]))
-    assert lab.run_all()
+    for index in range(3):
+        assert lab.run_cell(index)
     view = lab.output(2).locator(".mpreg-run")
 
     view.get_by_role("tab", name="Results").click()

@@ -23,7 +23,7 @@ LIMIT = 4""",
     "%mpreg graph",
     "LIMIT = 3",
     "seen = [2, 1]",
-    "%%mpreg\nimport operator\ndef hide(items): return len(operator.iadd(items, read(2)))\nsize = hide(seen)",
+    "%%mpreg --no-assign\nimport operator\ndef hide(items): return len(operator.iadd(items, [0]))\nsize = hide(seen)",
     "%%mpreg_parallel --always --threads -j 4\nscores = []\nfor depth in range(8):\n    scores.append(score(depth))",
 ]
 OUTDATED = re.compile("mpreg-outdated")
