@@ -189,6 +189,7 @@ RUNTIME_USERS = (
 
 RUNTIME_EXCEPTIONS = {
     ("system.regional", "time"),  # It reads the time zone, and no clock.
+    ("system.interrupts", "threading"),  # A signal needs the real main thread.
     *(("node.peers.membership", "random"), ("node.peers.roster", "random"), ("system.clock", "time")),
     *[(f"cluster.dask_pool.agent.{module}", "threading") for module in ("held", "host", "pipe")],
     *(("cluster.dask_pool.agent.host", "queue"), ("cluster.dask_pool.agent.host", "time")),

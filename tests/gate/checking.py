@@ -111,7 +111,9 @@ class Checker:
             verdict.findings += self._changes_by_graph(program, now, plain_runs)  # No reason excuses these.
         return verdict
 
-    def check_eagerly(self, program: Program, record: Record, reasons: list[Reason], failing: Container[str]) -> Verdict:
+    def check_eagerly(
+        self, program: Program, record: Record, reasons: list[Reason], failing: Container[str]
+    ) -> Verdict:
         """Compare the results of a program's cells in order when they use nodes. They are too brief for that."""
         released = record.facts_of(program) or []
         once = replace(program, cells=tuple(cell for cell in program.cells if not cell.is_repeat))
