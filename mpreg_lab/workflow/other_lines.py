@@ -1,4 +1,4 @@
-"""The lines of a cell that are no steps of its run: those in the notebook, and the steps of an earlier run."""
+"""The lines of a cell that are no steps of its run: the notebook has run them first."""
 
 from __future__ import annotations
 
@@ -12,12 +12,10 @@ class Part(NamedTuple):
     Attributes:
         record: The `RunRecord` of their steps. None: it is that of the run itself.
         lines: The statements of each step and fan-out.
-        repeated: The statements that a later part has run instead, so that their steps here are not shown.
     """
 
     record: Any
     lines: Mapping[str, Sequence[int]]
-    repeated: frozenset[int] = frozenset()
 
 
 class OtherLines(NamedTuple):
@@ -29,5 +27,5 @@ class OtherLines(NamedTuple):
     """
 
     own: Part
-    parts: tuple[Part, ...]
+    above: Part
     needs: Mapping[int, Sequence[int]]

@@ -5,8 +5,8 @@
     report.to_sql("report", engine)       # in the notebook, after the run
 
 Lines without options become steps only by the rule of `stages/leaving.py`. The brief lines between them go along.
-A cell has one run, so its steps are one *stretch* of consecutive statements. These are translated as a cell of their
-own when the lines above them have run, because only their values tell which lines need the notebook too.
+Consecutive steps are one *stretch*, which has one run. It is chosen when the lines above it have run, because only
+their values tell which lines need the notebook too.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 import ast
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cache, reduce
-from itertools import groupby, pairwise
+from itertools import pairwise, takewhile
 from types import FunctionType, ModuleType
 
 from mpreg_lab.cells.reading.library_calls import Act
@@ -39,42 +39,37 @@ def has_work(node: ast.stmt) -> bool:
     return not isinstance(node, _Definition) and any(True for _ in free_names(node))
 
 
-def may_divide(flow: Flow, namespace: Mapping[str, object], *, is_refused: bool) -> bool:
-    """Whether a cell has lines in the notebook, and its steps below them could run there too.
-
-    Args:
-        is_refused: Whether the cell cannot run otherwise. If it can, these steps must take little time.
-    """
+def may_divide(flow: Flow, namespace: Mapping[str, object]) -> bool:
+    """Whether a cell has lines in the notebook, and its steps below them are so brief that they could run there too."""
     rules = flow.rules
     if not rules.here or rules.stated:
         return False
-    if is_refused:
-        return not any(flow.calls_async(each) or flow.calls_registered(each) for each in flow.steps)
     if any(each.written.options or each.written.inner_options for each in (*flow.here, *flow.steps)):
         return False
     return is_brief([each.node for each in flow.steps], namespace)
 
 
 class Division:
-    """Chooses the stretch of a cell for which `may_divide` holds.
+    """Chooses the stretches of a cell.
 
     Args:
         flow: That of the cell.
         statements: Its statements as they are written, from a flow that has them all in the notebook.
-        with_options: The lines that must be steps.
+        required: The lines that must be steps.
         with_work: The lines with calls that are worth a step.
         staying: The lines that change, draw or write something.
         has_own_setup: See that function of `process_state.py`.
 
     Attributes:
         reasons: Why statements need the notebook, by their lines.
+        is_possible: Whether none of the required lines needs it.
     """
 
     def __init__(
         self,
         flow: Flow,
         statements: Sequence[Statement],
-        with_options: set[int],
+        required: set[int],
         *,
         with_work: Collection[int],
         staying: Collection[int],
@@ -82,35 +77,37 @@ class Division:
     ) -> None:
         self._has_own_setup = has_own_setup
         self._statements = statements
-        self._with_options = with_options
+        self._required = required
+        self._with_work = {*with_work, *required}
+        self._in_notebook: set[int] = set()
         self.reasons: dict[int, str] = {}
-        self._in_notebook = {line for line in staying if not self.is_forced(line)}
-        self._with_work = {*with_work, *with_options}
         for above, below in pairwise(statements):
             if above.node.end_lineno == below.node.lineno:  # The text is divided between its lines.
                 self._in_notebook |= {above.node.lineno, below.node.lineno}
-        self._take_needs(flow)
+        if flow.rules.here:
+            self._in_notebook |= self._needs_of(flow)
+        self.is_possible = required.isdisjoint(self._in_notebook)
+        between = [range(above, below) for above, below in pairwise(sorted(required))]
+        self._forced = required.union(*filter(self._in_notebook.isdisjoint, between))
+        self._in_notebook.update(line for line in staying if line not in self._forced)
 
-    @property
-    def has_options(self) -> bool:
-        """Whether some lines must be steps."""
-        return bool(self._with_options)
+    def is_required(self, statement: Statement) -> bool:
+        """Whether the notebook cannot run a statement."""
+        return statement.node.lineno in self._required
 
     def is_forced(self, line: int) -> bool:
-        """Whether a line has options, or is between two that have."""
-        return min(self._with_options, default=0) <= line <= max(self._with_options, default=-1)
+        """Whether a line is required, or is between two such lines. As a step, it lets them overlap."""
+        return line in self._forced
 
-    def stretch(self, first_line: int = 0) -> Sequence[Statement]:
-        """Return the statements from a line on with the most work between two that need the notebook. May be empty."""
-        left = [each for each in self._statements if each.node.lineno >= first_line]
-        runs = groupby(left, lambda each: each.node.lineno in self._in_notebook)
-        stretches = [self._trimmed(list(statements)) for needs_notebook, statements in runs if not needs_notebook]
-        stretches = [each for each in stretches if self._with_options <= {one.node.lineno for one in each}]
+    def has_steps_above(self, line: int) -> bool:
+        """Whether a stretch may begin above a line."""
+        return any(each < line and each not in self._in_notebook for each in self._with_work)
 
-        def work(stretch: Sequence[Statement]) -> int:
-            return sum(each.node.lineno in self._with_work for each in stretch)
-
-        return max(reversed(stretches), key=work, default=[])
+    def stretch_at(self, positions: Sequence[int]) -> Sequence[Statement]:
+        """Return the stretch that begins with the first of the statements that are left. May be empty."""
+        left = (self._statements[position] for position in positions)
+        found = self._trimmed(list(takewhile(lambda each: each.node.lineno not in self._in_notebook, left)))
+        return found if found and found[0].position == positions[0] else []
 
     def _trimmed(self, statements: Sequence[Statement]) -> Sequence[Statement]:
         """Return some statements from the first to the last one with work, and the constants directly above these."""
@@ -123,23 +120,21 @@ class Division:
         return statements[first : positions[-1] + 1]
 
     def reject(self, statements: Iterable[Statement]) -> None:
-        """Keep some statements in the notebook."""
-        self._in_notebook.update(each.node.lineno for each in statements)
+        """Keep some statements in the notebook, unless they are required."""
+        self._in_notebook |= {each.node.lineno for each in statements} - self._required
 
     def accepts(self, stretch: Sequence[Statement], flow: Flow, values: Mapping[str, object]) -> bool:
-        """Return whether the steps of a stretch do what the notebook would. If not, `stretch` chooses another one.
+        """Return whether the steps of a stretch do what the notebook would. If not, `stretch_at` chooses another.
 
         Args:
             flow: That of the stretch as a cell of its own.
             values: The variables after the lines above it.
         """
         if flow.rules.here:
-            known = len(self._in_notebook)
-            self._take_needs(flow)
-            if len(self._in_notebook) == known:
-                self.reject(stretch)
+            lines = self._needs_of(flow) - self._required
+            self.reject([each for each in stretch if each.node.lineno in lines] or stretch)
             return False
-        if (flow.doubts and not self._with_options) or not flow.steps:
+        if (flow.doubts and not any(map(self.is_required, stretch))) or not flow.steps:
             self.reject(stretch)
             return False
         others = [each for each in self._statements if each not in stretch]
@@ -152,7 +147,7 @@ class Division:
             return isinstance(values[name], ModuleType) or is_serialisable(values[name])
 
         kept = self._of_unknown_state(stretch, flow, values)
-        for step in [each for each in flow.steps if each.node.lineno not in self._with_options]:
+        for step in [each for each in flow.steps if each.node.lineno not in self._required]:
             of_notebook = _taken_from(values, step)
             leaves_behind = any(
                 not _STAYS_ON_NODE.isdisjoint(each.traits)
@@ -172,9 +167,9 @@ class Division:
                 or (step.node.lineno not in kept and _calls_missing(step.node, of_notebook, values))
             ):
                 kept.add(step.node.lineno)
-        if kept and not kept & {each.node.lineno for each in stretch}:
+        if kept and not kept & {each.node.lineno for each in stretch} - self._required:
             self.reject(stretch)
-        self._in_notebook |= kept
+        self._in_notebook |= kept - self._required
         return not kept
 
     def used_below(self, stretch: Sequence[Statement]) -> set[str]:
@@ -194,13 +189,15 @@ class Division:
             ]
         return {each.node.lineno for each in statements}
 
-    def _take_needs(self, flow: Flow) -> None:
+    def _needs_of(self, flow: Flow) -> set[int]:
+        """Return the lines that need the notebook, and note why."""
         last = flow.here[flow.rules.here - 1].node.lineno
-        self._in_notebook.add(last)
+        lines = {last}
         for line, need in flow.rules.needs.items():
             if line <= last:
                 self.reasons.setdefault(line, need.reason)
-                self._in_notebook.update(range(line + 1) if need.takes_lines_above else [line])
+                lines.update(range(line + 1) if need.takes_lines_above else [line])
+        return lines
 
     def _attached(self, first: Statement) -> set[str]:
         """Return the variables that may come from a value which cannot be sent, as the rows of an ORM do."""

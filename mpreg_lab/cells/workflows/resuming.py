@@ -2,10 +2,10 @@
 
     roads = nx.path_graph(4)            # a step
     weak = list(nx.bridges(roads))      # The generator cannot leave its node, so the notebook runs this line.
-    report = describe(weak)             # a step of a second run
+    report = describe(weak)             # a step of a later run
 
 The notebook also runs a line whose step has changed a copy, and those that have missed the change run again: see
-`lost_changes.py`. A comprehension with more items than a workflow has steps is one step of the second run.
+`lost_changes.py`. A comprehension with more items than a workflow has steps is one step of the later run.
 """
 
 from __future__ import annotations
@@ -38,28 +38,24 @@ class Progress(NamedTuple):
 
 
 class Rest(NamedTuple):
-    """What remains of a cell. Its texts have empty lines in place of the other statements.
+    """What remains of a cell.
 
     Attributes:
         versions: The step with the latest value of each variable, among the statements that have succeeded.
         reason: Why the notebook runs lines. Empty: it runs none.
-        in_notebook: The statements up to the last one with a value that cannot be sent, or with a lost change.
-        on_nodes: The statements after it.
-        lines: All lines of these two.
+        last_in_notebook: The last line with a value that cannot be sent, or with a lost change. Later ones are steps.
+        lines: All lines of the statements that are left.
         stale_lines: Those whose arguments must be evaluated again, because they may lack a change.
         whole_lines: The lines of the comprehensions that must be one step.
-        has_last: Whether the last statement of the cell is among them.
         groups: The groups of the statements that are left.
     """
 
     versions: dict[str, str]
     reason: str
-    in_notebook: str
-    on_nodes: str
+    last_in_notebook: int
     lines: frozenset[int]
     stale_lines: frozenset[int]
     whole_lines: frozenset[int]
-    has_last: bool
     groups: frozenset[int]
 
 
@@ -70,7 +66,7 @@ def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
     return not any(use.needs_step for use in uses.statements if use.group in groups)
 
 
-def rest_of(text: str, uses: Uses, progress: Progress) -> Rest | None:
+def rest_of(uses: Uses, progress: Progress) -> Rest | None:
     """Return what remains to do. None: the notebook cannot run it, or it would repeat an effect."""
     damage = progress.damage or Damage(0, "", "", *[frozenset[int]()] * 4)
     kept = set(progress.done) - set(progress.unsent) - damage.lost - damage.stale
@@ -96,12 +92,10 @@ def rest_of(text: str, uses: Uses, progress: Progress) -> Rest | None:
     return Rest(
         versions,
         _reason(here, progress),
-        _only(text, {line for line in open_lines if line <= boundary}),
-        _only(text, {line for line in open_lines if line > boundary}),
+        boundary,
         frozenset(open_lines),
         frozenset(line for use in left if _may_have_stale_arguments(use, uses, damage) for line in use.lines),
         frozenset(use.line for use in too_long),
-        uses.last_line in open_lines,
         frozenset(use.group for use in left),
     )
 
@@ -121,10 +115,6 @@ def _reason(here: Sequence[Use], progress: Progress) -> str:
     if first.group in progress.started:
         return f"line {first.line} must run once more, because its value cannot be sent from the node"
     return f"line {first.line} has an argument that cannot be sent to a node"
-
-
-def _only(text: str, lines: Collection[int]) -> str:
-    return "\n".join(line if number in lines else "" for number, line in enumerate(text.split("\n"), 1))
 
 
 def _open_lines(uses: Uses, done: Collection[int]) -> set[int]:

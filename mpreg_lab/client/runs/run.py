@@ -144,10 +144,6 @@ class Run(SavedRun):
 
     _left_out = ""
     """The lines below the steps of its cell that the notebook runs, such as "lines 5, 6". A rerun lacks them."""
-    _is_finished_by_cell = False
-    """Whether its cell has made up for all steps that have failed. It then counts as done."""
-    _returned_by_cell: tuple[str, ...] = ()
-    """The results that an earlier run of its cell was to return. They are among the constants."""
     _repeats_on_request = False
     """Whether it is a rerun of all steps or from a step, and does not only make up for failed or outdated ones."""
     _has_moved_arguments = False
@@ -247,7 +243,7 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
-        found = {name: self.constants[name] for name in self._returned_by_cell if name in self.constants}
+        found: dict[str, Any] = {}
         for name in filter(self._is_there, self._returned):
             value = self._arrived.hand_out(name, self._item(name))
             if self.record.cell is None or (type(value) is not Missing and stayed_in(value) is None):
@@ -463,8 +459,6 @@ class Run(SavedRun):
     @property
     def errors(self) -> dict[str, Exception]:
         """The exceptions of all failed steps, by the name of the step."""
-        if self._is_finished_by_cell:
-            return by_name({})
         return by_name({str(step): error for step, error in self._errors.items()})
 
     @property
@@ -473,8 +467,6 @@ class Run(SavedRun):
 
         If several steps failed, it is a RunFailedError, which is an ExceptionGroup of their exceptions.
         """
-        if self._is_finished_by_cell:
-            return None
         if isinstance(self._refused, RunCancelledError):
             return self._refused
         errors = without_later_turns(self.record, self._untolerated())
@@ -529,7 +521,7 @@ class Run(SavedRun):
     @property
     def status(self) -> RunStatus:
         """The status of the run, now or when it was saved."""
-        return RunStatus.DONE if self._is_finished_by_cell else self.record.status
+        return self.record.status
 
     @property
     def done(self) -> bool:
@@ -834,15 +826,10 @@ class Run(SavedRun):
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)
 
-    def _refuse_if_finished_by_cell(self, what: str) -> None:
-        if self._is_finished_by_cell:
-            raise WorkflowError(f"the notebook has finished lines that could not be steps, so this run cannot {what}")
-
     def _new_rerun(self, from_failed: bool, from_step: str | None, from_outdated: bool, timeout: float | None) -> Rerun:
         """Check the arguments of `rerun`, and prepare it."""
-        self._refuse_if_finished_by_cell("run again without it. Run the cell again")
         others = self.record.other_lines
-        if others and from_step not in others.own.lines and any(from_step in part.lines for part in others.parts):
+        if others and from_step not in others.own.lines and from_step in others.above.lines:
             raise WorkflowError(f"{from_step!r} is no step of this run: its cell has run that line. Run the cell again")
         if not self.done:
             raise RunNotFinishedError(
@@ -894,7 +881,6 @@ class Run(SavedRun):
         for step in self.workflow.steps:
             if why := _why_no_arguments(step):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
-        self._refuse_if_finished_by_cell("be exported. Move each such line into a function")
         doubts = [notice.text for notice in self.notices if notice.kind != NoticeKind.ASSIGNMENT]
         try:
             text = python_script(self._workflow_to_repeat(), doubts)

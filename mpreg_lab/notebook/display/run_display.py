@@ -194,10 +194,9 @@ class RunDisplay:
             self._alerted = facts
             known["guard"].draw(known["view"].show_alerts, record)
 
-    def redraw(self) -> None:
-        """Show the record of a run that has ended again, because other lines of its cell have run."""
-        self.wait(LAST_LOOK_S)
-        self.guard.draw(lambda: self._show(self.view.update, self._run.record, _final_results(self._run)))
+    def hide(self) -> None:
+        """Take the view off the page, because another one shows its steps. Closing it would leave an error there."""
+        self.guard.draw(lambda: setattr(self.view.layout, "display", "none"))
 
     def switch_to(self, run: Run) -> None:
         """Show another run, if the one in the view has ended."""
@@ -387,12 +386,6 @@ def show_alerts() -> None:
 def displays_of(run: Run | None) -> list[RunDisplay]:
     """Return the live views of a run that the current cell has displayed."""
     return [live for live in tuple(_displayed) if run is not None and live.is_in_cell(run)]
-
-
-def redraw(run: Run) -> None:
-    """See `RunDisplay.redraw`."""
-    for live in displays_of(run):
-        live.redraw()
 
 
 def _settle(names: dict[str, Any]) -> None:

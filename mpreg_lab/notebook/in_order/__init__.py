@@ -14,6 +14,8 @@ finds the calls that may leave, `policy` decides whether that pays, and `ahead` 
 an `Offer`: the notebook takes it if the node had the present inputs and has changed nothing. Otherwise, it makes the
 call itself. So a wrong guess costs time, and never a value.
 
+A cell with options or the cache makes no offers. Its lines that are steps run as a `Stretch` at their turn.
+
 `cell_run` is what `-o` keeps, and `rerunning` decides which statements a rerun repeats. The other path of a cell, on
 which all lines are steps, is in `notebook/workflow`.
 """

@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import ast
 import weakref
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from os import PathLike
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
@@ -38,9 +39,11 @@ if TYPE_CHECKING:
     from pandas import DataFrame
 
     from mpreg_lab.client.debug import StepCall
+    from mpreg_lab.client.runs.run import Run
 
     from .offer import Offer
     from .rerunning import FinishedItems
+    from .stretch import Stretch
 
 ABSENT: Any = object()
 """The value of a variable that does not exist."""
@@ -62,10 +65,12 @@ class KeptValues:
     Attributes:
         variables: What the cell has assigned.
         versions: The earlier values of these, by the name of their step.
+        runs: Those of the statements that were steps, by their positions.
     """
 
     variables: dict[str, Any] = field(default_factory=dict)
     versions: dict[str, Any] = field(default_factory=dict)
+    runs: dict[int, Run] = field(default_factory=dict)
 
 
 @dataclass(eq=False)
@@ -75,12 +80,20 @@ class Failure:
     Attributes:
         line: The line of the cell that has raised.
         offers: The calls below that line which nodes have finished.
+        stretch: The steps that have failed. None: a line in the notebook has.
     """
 
     error: BaseException
     line: int | None
     offers: list[Offer]
     items: FinishedItems | None
+    stretch: Stretch | None
+
+    @property
+    def run(self) -> Run | None:
+        """The run of its stretch, if that has failed or was cancelled."""
+        run = None if self.stretch is None else self.stretch.run()
+        return run if run is not None and run.done and run.status is not RunStatus.DONE else None
 
 
 @dataclass(eq=False)
@@ -95,6 +108,8 @@ class EndedCell:
         rerun: Runs some of its statements again, and returns the new run and the exception.
         show_rerun: The same as a magic does it, with a view and a variable for the run.
         to_workflow: Translates the cell into steps.
+        failed_steps: The positions of the stretch that has failed.
+        is_private: Whether its variables are not the notebook's, because it has `--no-assign`.
         successor: Its rerun. None: it has had none.
     """
 
@@ -111,6 +126,8 @@ class EndedCell:
     show_rerun: Callable[[CellRun, RerunRequest, Notebook, str | None], Any]
     to_workflow: Callable[[], Workflow]
     is_plain: bool = False
+    failed_steps: Sequence[int] = ()
+    is_private: bool = False
     successor: EndedCell | None = None
     _run: Callable[[], CellRun | None] = lambda: None
 
@@ -130,6 +147,8 @@ class EndedCell:
 
     def is_replaced(self, name: str) -> bool:
         """Whether other code has given a variable another value since the end of the cell."""
+        if self.is_private:
+            return False
         if id(self.variables.get(name, ABSENT)) != self.addresses[name]:
             return True
         # A new object can have the address of an old one.
@@ -170,7 +189,7 @@ class CellRun(ObservedRun):
 
     def _has_value(self, name: str) -> bool:
         row = self.record.writers.get(name)
-        if row is not None and not (name in self.record.assigned and self.record.table.status[row].succeeded):
+        if row is not None and not (name in self.record.assigned and self._has_run(row)):
             return False
         if self._kept is not None:
             return name in self._kept.variables
@@ -187,6 +206,8 @@ class CellRun(ObservedRun):
         """
         if isinstance(name, tuple):
             variable, *values = name or ("",)
+            if (run := self._run_with(variable)) is not None:
+                return run[name]
             group = self._fan_out(variable)
             return self._item(variable, group.steps.index(step_with(group, values)))
         if self._has_value(name):
@@ -237,6 +258,15 @@ class CellRun(ObservedRun):
             return value
         raise SavedRunError(f"the run has not kept {variable!r} for each item. Collect it in a list", run=self)
 
+    def _run_with(self, fan_out: str) -> Run | None:
+        """Return the run of a variable whose items were steps. It has all their results. None: there is none."""
+        run = None if self._kept is None else self._kept.runs.get(self.record.writers.get(fan_out, -1))
+        if run is not None:
+            with suppress(UnknownStepError):
+                run._fan_out(fan_out)
+                return run
+        return None
+
     def _fan_out(self, name: str) -> Any:
         """Return the loop that gives a variable its value."""
         row = self.record.writers.get(name)
@@ -253,6 +283,8 @@ class CellRun(ObservedRun):
         Args:
             fan_out: A variable that a loop fills. The table then has a row for each item, with its result.
         """
+        if fan_out is not None and (run := self._run_with(fan_out)) is not None:
+            return run.frame(fan_out)
         if fan_out is None or (collected := self._collected(fan_out)) is None:
             return super().frame(fan_out)
         iterations = self.record.loops[self._fan_out(fan_out).name]
@@ -350,7 +382,9 @@ class CellRun(ObservedRun):
 
         failure = self._ended.failure()
         has_failed = step is None or self.record.table.status[self._row_of(step)] is StepStatus.FAILED
-        if failure is None or not has_failed or function is not None:
+        if failure is not None and has_failed and (run := failure.run) is not None and run.record.failed:
+            run.debug(step if step in run.record.steps else None, function=function, from_start=from_start)
+        elif failure is None or not has_failed or function is not None:
             super().debug(step, function=function, from_start=from_start)
         elif failed_items.note_of(failure.error, failed_items.DebugNote) is not None:  # An item has failed on a node.
             failed_items.debug(failure.error, from_start=from_start)
@@ -398,7 +432,7 @@ class CellRun(ObservedRun):
         return StepCall(context, function or called, args, kwargs, error if isinstance(error, Exception) else None)
 
     def _has_run(self, row: int) -> bool:
-        return self.record.table.status[row].succeeded
+        return self.record.has_succeeded(row)
 
     @property
     def workflow(self) -> Workflow:

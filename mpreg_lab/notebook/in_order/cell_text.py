@@ -45,11 +45,13 @@ class CellText(NamedTuple):
         names = [*assigned_names(self.nodes[position]), *self.statements[position].writes]
         return list(filter(str.isidentifier, names))
 
-    def execute(self, shell: InteractiveShell, code: Sequence[ast.stmt], position: int) -> Any:
+    def execute(
+        self, shell: InteractiveShell, code: Sequence[ast.stmt], position: int, variables: dict[str, Any]
+    ) -> Any:
         """Run the code for the statement at a position. Return the value of the cell if it is the last."""
         __tracebackhide__ = True
         node, is_last = self.nodes[position], position == len(self.nodes) - 1
-        namespaces = shell.user_global_ns, shell.user_ns
+        namespaces = shell.user_global_ns if variables is shell.user_ns else variables, variables
         compiler: Any = shell.compile
         # These run the user's own cell in their own notebook.
         if is_last and self.interactivity != "none" and isinstance(code[-1], ast.Expr):
@@ -61,7 +63,7 @@ class CellText(NamedTuple):
         if is_last and self.interactivity == "last_expr_or_assign":
             match node:
                 case ast.Assign([ast.Name(name)]) | ast.AugAssign(ast.Name(name)) | ast.AnnAssign(ast.Name(name)):
-                    return shell.user_ns.get(name)
+                    return variables.get(name)
         return None
 
     def frames_of(self, error: BaseException) -> TracebackType | None:
@@ -93,6 +95,15 @@ def read_text(shell: InteractiveShell, text: str) -> CellText:
     tree = shell.transform_ast(shell.compile.ast_parse(source, filename=file))  # type: ignore[no-untyped-call]
     statements = read_statements(tree.body, f"pass\n{source.removeprefix(_MAGIC)}", shell.user_ns)
     return CellText(text, file, tree.body, statements, shell.ast_node_interactivity)
+
+
+def text_of(shell: InteractiveShell, text: str, nodes: Sequence[ast.stmt]) -> CellText:
+    """The same for a cell that has been parsed, because only its translation can tell options from operators."""
+    typed = _MAGIC + text[1:]
+    file = shell.compile.cache(typed, _number_of_cell(shell), raw_code=typed)
+    return CellText(
+        text, file, nodes, read_statements(nodes, f"pass{text}", shell.user_ns), shell.ast_node_interactivity
+    )
 
 
 def _number_of_cell(shell: InteractiveShell) -> int:

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
 
@@ -40,6 +40,7 @@ from .cell_run import ABSENT, CellRun, EndedCell, Failure, KeptValues, RerunRequ
 from .cell_text import CellText
 from .execution import Ending, OrderedCell, Reuse
 from .rerun_plan import RerunPlan, plan_rerun
+from .stretch import StepLines
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -70,6 +71,7 @@ class CellInOrder:
     Attributes:
         to_workflow: Translates it into steps.
         outdated: The warnings about its inputs.
+        steps_for_rerun: Takes the execution, and the variables that the cell has made. None: no line asks for a step.
     """
 
     shell: InteractiveShell
@@ -77,6 +79,7 @@ class CellInOrder:
     flags: Flags
     to_workflow: Callable[[], Workflow]
     outdated: list[str] = field(default_factory=list)
+    steps_for_rerun: Callable[[Execution, dict[str, Any]], StepLines] | None = None
 
     def __post_init__(self) -> None:
         self._variables = self.shell.user_ns
@@ -89,12 +92,12 @@ class CellInOrder:
         with suppress(RuntimeError):
             self._kernel_loop = asyncio.get_running_loop()
 
-    def run(self, execution: Execution) -> Any:
+    def run(self, execution: Execution, steps: StepLines | None = None) -> Any:
         """Run all statements, and return the value of the cell or raise its exception."""
         __tracebackhide__ = True
         flags = self.flags
         kept = KeptValues() if flags.out else None
-        run, ending = self._execute(execution, flags, kept, None, self._open_view)
+        run, ending = self._execute(execution, flags, kept, None, self._open_view, steps)
         return self._conclude(run, ending, flags.notebook)
 
     def _conclude(self, run: CellRun, ending: Ending, notebook: Notebook) -> Any:
@@ -116,10 +119,13 @@ class CellInOrder:
         kept: KeptValues | None,
         plan: RerunPlan | None,
         show: Callable[[CellHeader], None],
+        steps: StepLines | None,
     ) -> tuple[CellRun, Ending]:
         __tracebackhide__ = True
+        if steps is not None and steps.variables is not self._variables:
+            self._variables, self._view = steps.variables, CellVariables(steps.variables)
         reuse = Reuse() if plan is None else plan.reuse
-        cell = OrderedCell(self.shell, self.text, flags.loops, flags.timeout_s, kept, reuse)
+        cell = OrderedCell(self.shell, self.text, flags.loops, flags.timeout_s, kept, reuse, steps)
         header = CellHeader(cell.observer, self._guard, cell.stopper.cancel)
         with ExitStack() as until_end:
             show(header)
@@ -157,6 +163,8 @@ class CellInOrder:
         if ending.failure is not None or plan is not None:
             _last_failure[:] = filter(None, [ending.failure])
         earlier = None if plan is None else plan.ended
+        notebook = self.shell.user_ns
+        stretch = None if ending.failure is None else ending.failure.stretch
         ended = self._latest = EndedCell(
             self.text,
             record,
@@ -171,23 +179,26 @@ class CellInOrder:
             self._show_rerun,
             self.to_workflow,
             is_plain=flags.notebook.plain,
+            failed_steps=() if stretch is None else stretch.positions,
+            is_private=self._variables is not notebook,
         )
         if earlier is not None:
             earlier.successor = ended
         run = ended.new_run(kept)
         guard_of(run, default=self._guard)
-        runs_of_cells(self._variables).append(ended)
+        _add_to_history(notebook, ended)
 
         own = {name: number for name, number in ending.own.items() if plan is None or name not in plan.newer}
         values = {name: self._variables[name] for name in own if name in self._variables}
         if flags.out in ending.own:
             terminal.warn(f"The run is not kept, because the cell assigns {flags.out!r}. Give -o another name")
         elif flags.out:
-            values[flags.out] = self._variables[flags.out] = run
+            notebook[flags.out] = run
+            values |= {} if ended.is_private else {flags.out: run}
         imported = {name for name in own if name not in record.writers and not _is_defined(values.get(name))}
         outcome = Outcome(names=own, values=values, imported=imported)
-        names = cell_names(self._variables)
-        names.add_values(BuiltCell(outcome, True, None, execution, [], []), None)
+        names = cell_names(notebook)
+        names.add_values(BuiltCell(outcome, not ended.is_private, None, execution, [], []), ending.run)
         execution.cell.record = record
         names.update()
         show_alerts()
@@ -217,7 +228,7 @@ class CellInOrder:
 
     def _debug_command(self, step: str) -> str:
         out = self.flags.out
-        if out and self._latest is not None and self._latest.refers_to(self._variables.get(out)):
+        if out and self._latest is not None and self._latest.refers_to(self.shell.user_ns.get(out)):
             return shlex.join(["%mpreg", "debug", step, out])
         runs = self.flags.notebook.runs(None)
         assert self._latest is not None
@@ -229,12 +240,12 @@ class CellInOrder:
         """Run `%mpreg rerun`. The new run has a view of its own, in the current cell."""
         __tracebackhide__ = True
         flags = self.flags._replace(notebook=notebook, out=out)
-        again = CellInOrder(self.shell, self.text, flags, self.to_workflow, self.outdated)
+        again = replace(self, flags=flags)
         new, ending = again._repeat(plan_rerun(run, request), request, again._open_view)
         return again._conclude(new, ending, notebook)
 
     def _rerun_quietly(self, run: CellRun, request: RerunRequest) -> tuple[CellRun, BaseException | None]:
-        again = CellInOrder(self.shell, self.text, self.flags._replace(out=None), self.to_workflow, self.outdated)
+        again = replace(self, flags=self.flags._replace(out=None))
         new, ending = again._repeat(plan_rerun(run, request), request, lambda _: None, keeps=True)
         return new, None if ending.failure is None else ending.failure.error
 
@@ -245,8 +256,12 @@ class CellInOrder:
         if plan.warning:
             terminal.highlight(plan.warning)
         flags = self.flags._replace(timeout_s=request.timeout or self.flags.timeout_s)
-        execution = cell_names(self._variables).lineage.begin_again(plan.ended.execution)
-        found = self._execute(execution, flags, plan.values if keeps or flags.out else None, plan, show)
+        ended = plan.ended
+        execution = cell_names(self.shell.user_ns).lineage.begin_again(ended.execution)
+        for name in ended.variables.keys() - ended.own if ended.is_private else ():
+            del ended.variables[name]  # The notebook may have newer values.
+        steps = None if self.steps_for_rerun is None else self.steps_for_rerun(execution, ended.variables)
+        found = self._execute(execution, flags, plan.values if keeps or flags.out else None, plan, show, steps)
         if kept := sorted(plan.newer & found[1].own.keys()):
             terminal.say(f"The notebook keeps its newer {listed(map(repr, kept), 8)}")
         return found
@@ -264,7 +279,7 @@ class CellInOrder:
         assert live is not None
         assert self._latest is not None
         try:
-            if log_of(self._variables).current is not None or graph_headers:
+            if log_of(self.shell.user_ns).current is not None or graph_headers:
                 raise MagicError("a cell is running. Try again when it has ended")
             plan = plan_rerun(self._latest.run(), request)
         except Exception as error:  # noqa: BLE001  # The view shows it.
@@ -280,6 +295,14 @@ class CellInOrder:
             _, ending = self._repeat(plan, request, show)
             if ending.value is not None:
                 outlets.show(ending.value)
+
+
+def _add_to_history(notebook: dict[str, Any], ended: EndedCell) -> None:
+    history = runs_of_cells(notebook)
+    # A cell with `--no-assign` has its values. As with steps, the history keeps only the newest of these.
+    for each in [each for each in history if ended.is_private and isinstance(each, EndedCell) and each.is_private]:
+        history.remove(each)
+    history.append(ended)
 
 
 @contextmanager

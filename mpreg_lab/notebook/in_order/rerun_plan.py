@@ -64,7 +64,9 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
         run = ended.run()
     text, variables = ended.text, ended.variables
     states = ended.record.table.status[: len(text.nodes)]
-    done = [at for at, status in enumerate(states) if status.succeeded]
+    # The steps of a run assign their variables together, so a failed one takes its whole stretch along.
+    succeeded = list(filter(ended.record.has_succeeded, range(len(states))))
+    done = [at for at in succeeded if at not in ended.failed_steps]
     failed = next((at for at in range(len(states)) if at not in done and ended.record.table.attempts[at]), None)
     outdated = [
         at for at in done if code_of(text.nodes[at], variables) != ended.code.get(at) and _calls(text.nodes[at])
@@ -73,7 +75,14 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
 
     failure = ended.failure()
     items = None if failure is None else failure.items
-    written = {at: set(text.statements[at].writes) for at in done}
+    reuses_calls = failure is not None and (request.from_failed or request.from_outdated)
+    stretch = failure.stretch if failure is not None and reuses_calls and failure.run is not None else None
+    if stretch is not None and (min(asked) < stretch.positions[0] or _has_newer(ended, stretch.positions)):
+        stretch = None
+    # A run that continues still has the inputs of its steps.
+    written = {at: set(text.statements[at].writes) for at in (succeeded if stretch is None else done)}
+    if ended.failed_steps:
+        failed = None  # Steps work on copies.
     if failed is not None:
         node = text.nodes[failed]
         is_first = min(asked, default=-1) == failed and not (
@@ -85,7 +94,9 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
     positions = positions_to_repeat(text.nodes, text.statements, asked, written)
     is_restarted = failed is not None and items is None and isinstance(text.nodes[failed], ast.For | ast.While)
     for at in positions if request.from_failed else ():
-        if (at in done or (at == failed and is_restarted)) and repeats_writes(text.nodes[at], variables):
+        if (at in written.keys() - {failed} or (at == failed and is_restarted)) and repeats_writes(
+            text.nodes[at], variables
+        ):
             raise WorkflowError(
                 f"the cell cannot continue without repeating line {text.nodes[at].lineno}, which writes to a file, a "
                 "database or a service. To repeat that too, run the cell again"
@@ -93,7 +104,7 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
 
     values = KeptValues({name: run[name] for name in ended.own if run._has_value(name)})
     if run._kept is not None:
-        values = KeptValues(dict(run._kept.variables), dict(run._kept.versions))
+        values = KeptValues(dict(run._kept.variables), dict(run._kept.versions), dict(run._kept.runs))
     newer = _newer_variables(ended, positions, values)
     left_out = {
         at: StepState(status=StepStatus.REUSED if at in done else StepStatus.SKIPPED)
@@ -103,8 +114,10 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
     stale = [text.nodes[at].lineno for at in outdated if at in left_out]
     if failed is not None and items is not None and _is_edited(ended, failed):
         stale.append(text.nodes[failed].lineno)
-    reuses_calls = failure is not None and (request.from_failed or request.from_outdated)
-    reuse = Reuse(left_out, failure.offers if failure is not None and reuses_calls else (), items)
+    if stretch is not None and positions[: len(stretch.positions)] != stretch.positions:
+        stretch = None
+    offers = failure.offers if failure is not None and reuses_calls else ()
+    reuse = Reuse(left_out, offers, items, stretch, request.from_outdated)
     return RerunPlan(ended, reuse, values, newer, _warning(stale))
 
 
@@ -122,6 +135,10 @@ def _calls(node: ast.stmt) -> bool:
 
 def _is_edited(ended: EndedCell, position: int) -> bool:
     return code_of(ended.text.nodes[position], ended.variables) != ended.code.get(position)
+
+
+def _has_newer(ended: EndedCell, positions: list[int]) -> bool:
+    return any(ended.is_replaced(name) for at in positions for name in ended.text.statements[at].writes)
 
 
 def _newer_variables(ended: EndedCell, positions: list[int], values: KeptValues) -> frozenset[str]:

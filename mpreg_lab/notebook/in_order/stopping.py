@@ -8,6 +8,7 @@ from types import TracebackType
 from typing import Self
 
 from mpreg_lab.errors import MpregError, RunCancelledError, RunTimeoutError
+from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.system.interrupts import interrupt_main_thread
 
 _DELIVERY_S = 1.0
@@ -22,7 +23,9 @@ class Stopper:
         self._is_open = False
         self._is_on_its_way = False
         self._lock = threading.Lock()
-        self._timer = None if timeout_s is None else threading.Timer(timeout_s, self._time_out, (timeout_s,))
+        self._timer = None
+        if timeout_s is not None and not IN_BROWSER:  # A tab has no thread for it.
+            self._timer = threading.Timer(timeout_s, self._time_out, (timeout_s,))
         # Python runs the handlers of signals on the main thread. On another, a cell only stops between its lines.
         self._can_interrupt = threading.current_thread() is threading.main_thread()
 

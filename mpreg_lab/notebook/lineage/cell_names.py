@@ -72,7 +72,7 @@ class BuiltCell:
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumption: What its first run leaves to its magic. None: that is not waiting.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
-        own_variables: What it assigns instead of the notebook's, if it is a part of a cell without `--assign`.
+        own_variables: What it assigns instead of the notebook's, if it is a stretch of a cell with `--no-assign`.
         far_cluster: Its cluster, if its large results stay there until a cell uses them.
         taken: The names that its runs have assigned.
         left: The id and the origin of each of its variables, when its latest run had assigned them.
@@ -239,11 +239,11 @@ class CellNames:
             hidden = () if cell.assigns and cell.own_variables is None else tuple(cell.outcome.names)
             run._arrived.with_own_functions = partial(with_original_functions, self._variables, hidden)
 
-    def add_rerun(self, first: Run, rerun: Run) -> None:
-        """Note that a run has started again. Has no effect unless it is that of a cell."""
+    def add_rerun(self, first: Run, rerun: Run, *, is_whole_cell: bool = False) -> None:
+        """Note that a run has started again, alone or with the other lines. Has no effect unless it has a cell."""
         if first in self._cells:
             self._cells[first].resumption = None
-            if text := first._rerun_warning():
+            if not is_whole_cell and (text := first._rerun_warning()):
                 terminal.warn(text)
             self._note_newer_since(self._cells[first])
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)

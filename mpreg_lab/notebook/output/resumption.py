@@ -140,7 +140,7 @@ class Resumption:
             self._is_decided = True
             self.damage = find_damage(self._outcome, self._variables, run)
             if (progress := self._progress_of(run)) is not None:
-                self.rest = rest_of(run.cell[0], self._uses, progress)
+                self.rest = rest_of(self._uses, progress)
             if self.damage is not None and self.rest is None:
                 self.error = refuse(run, self._uses, self.damage)
             elif self.damage is not None and self.rest is not None:

@@ -89,7 +89,7 @@ class CellHeader:
         progress = self._progress
         run = None if progress is None else progress.run
         if batch is None and record.table.node[row] not in (None, NOTEBOOK):
-            return "  A node makes this call ahead of its turn. Its stack is not available"
+            return "  A node makes this call. Its stack is not available"
         if batch is None:
             return "  This runs in the notebook. Stop the cell to see the current line"
         if run is None or run.table is not batch.table:

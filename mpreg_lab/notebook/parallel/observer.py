@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import asyncio
 import builtins
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
@@ -25,7 +25,16 @@ from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.iterations import IterationsRecord, total_of
 from mpreg_lab.view.summaries.progress import Counts, ProgressLine, progress_line
-from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedCall, ObservedLoop, ObservedRecord, Statement
+from mpreg_lab.view.summaries.statements import (
+    NOTEBOOK,
+    ObservedCall,
+    ObservedLoop,
+    ObservedRecord,
+    ObservedSteps,
+    Statement,
+    instant_state,
+    shifted,
+)
 from mpreg_lab.workflow.loop_log import LoopLog
 from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, Usage
 from mpreg_lab.workflow.steps.masking import Mask
@@ -70,24 +79,34 @@ class Observer:
 
     Args:
         left_out: The states of the statements that a rerun does not repeat, by their positions.
+        began_at: When the cell began, in seconds since 1970. None: with its first statement.
 
     Attributes:
         position: The position of the statement that is running, or that ran last. -1 before the first.
         calls: Returns the calls that nodes make for the statements.
         reasons: Why the notebook has repeated such a call, by the position of its statement.
+        running_steps: Returns the statements that are running as steps. None: there are none.
     """
 
-    def __init__(self, statements: Sequence[Statement], left_out: Mapping[int, StepState] | None = None) -> None:
+    def __init__(
+        self,
+        statements: Sequence[Statement],
+        left_out: Mapping[int, StepState] | None = None,
+        began_at: float | None = None,
+    ) -> None:
         self._statements = statements
-        self._left_out = left_out or {}
+        self._left_out = dict(left_out or {})
         self._states = [self._left_out.get(position, StepState()) for position in range(len(statements))]
         self.calls: Callable[[], Sequence[ObservedCall]] = tuple
         self.reasons: Mapping[int, str] = {}
+        self.running_steps: Callable[[], ObservedSteps | None] | None = None
+        self._steps: list[ObservedSteps] = []
         self._loops: dict[tuple[int, int], _Loop] = {}
         self._doubts: Sequence[str] = () if remarks.doubts is None else remarks.doubts
         self._status = RunStatus.RUNNING
-        self._began_at = runtime.time()
-        self._began_s = runtime.monotonic()
+        self._has_begun = began_at is not None
+        self._began_at = began_at or runtime.time()
+        self._began_s = runtime.monotonic() - (runtime.time() - self._began_at)
         self._now_s = 0.0
         self._processor_s = 0.0
         self._earlier_processor_s = 0.0
@@ -100,7 +119,8 @@ class Observer:
 
     def begin_statement(self, position: int) -> None:
         """Note that a statement begins, and that all before it have succeeded."""
-        if self.position < 0:
+        if not self._has_begun:
+            self._has_begun = True
             self._began_at = runtime.time()
             self._began_s = runtime.monotonic()
         self.read_clocks()
@@ -119,6 +139,24 @@ class Observer:
         """Note that the current statement has succeeded. Otherwise, it lasts until the next one begins."""
         self.read_clocks()
         self._end_statement(StepStatus.DONE)
+
+    def end_steps(self, steps: ObservedSteps | None, done: Collection[int], failed: int | None = None) -> None:
+        """Note that some statements have succeeded as steps, and perhaps that one has failed."""
+        self.read_clocks()
+        for position in done:
+            self._states[position] = self._left_out[position] = instant_state(self._now_s)
+        if failed is not None:
+            for position in set(range(self.position + 1, failed)) - self._left_out.keys():
+                self._states[position] = self._left_out[position] = StepState(status=StepStatus.CANCELLED)
+            self.begin_statement(failed)
+        if steps is not None:
+            # The steps below a failed line do not count, because they have assigned nothing.
+            states = {at: each for at, each in steps.states.items() if at in done or (at == failed and each.failure)}
+            calls = [each for each in steps.calls if each.statement in done or each.statement == failed]
+            loops = [each for each in steps.loops if each.statement in done or each.statement == failed]
+            self._steps.append(ObservedSteps(steps.began_at, states, calls, loops))
+            self._done += sum(each.iterations.log.done for each in loops)
+        self.running_steps = None
 
     def read_clocks(self) -> None:
         """Note the time at which the current statement may have ended."""
@@ -185,7 +223,7 @@ class Observer:
     def version(self) -> object:
         """Return a value that changes when a new record would show something else."""
         loops = list(self._loops.copy().values())
-        if any(_uses_nodes(loop.running) for loop in loops):
+        if self.running_steps is not None or any(_uses_nodes(loop.running) for loop in loops):
             return runtime.monotonic()
         calls = [call.state.status for call in self.calls()]
         in_order = self.line_in_order()
@@ -223,8 +261,15 @@ class Observer:
             if why := self._why_in_order(position, loops) or self.reasons.get(position, ""):
                 statements[position] = statement._replace(caption=replace(statement.caption, why_whole=why))
         on_nodes = list(filter(None, map(_observed, loops)))
-        record = ObservedRecord(statements, self._states.copy(), on_nodes, self._began_at, self.calls())
+        states, calls, running = self._states.copy(), list(self.calls()), self.running_steps
+        for steps in filter(None, [*self._steps, running and running()]):
+            for position, state in steps.states.items():
+                states[position] = shifted(state, steps.began_at - self._began_at)
+            calls += steps.calls
+            on_nodes += steps.loops
+        record = ObservedRecord(statements, states, on_nodes, self._began_at, calls)
         left = sum(total_of(loop.log) - loop.log.done for loop in loops if loop.log is not None)
+        left += sum(each.iterations.total - each.iterations.log.done for steps in self._steps for each in steps.loops)
         record.iterations = self._done, self._done + left
         record.add_notices(as_notices(NoticeKind.CODE, list(self._doubts)))
         if self._status is RunStatus.RUNNING:

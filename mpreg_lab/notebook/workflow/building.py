@@ -76,8 +76,6 @@ def build(read: ReadCell) -> BuiltWorkflow:
         script = evaluator.script()
     evaluation_s = runtime.monotonic() - begun_s
 
-    if read.flow.rules.here:
-        cell.parts.add_values(script.outcome.values)
     split, workflow = _with_stages(read, script)
     cluster = _choose_cluster(read, workflow, script.outcome)
     built = BuiltWorkflow(
@@ -122,7 +120,7 @@ class _Evaluator:
                 scope=cell.variables if assigns else None,
                 is_dry=options.is_dry,
                 prepare=partial(read.splitter.prepare, keep=options.keep, waits=waits, is_dry=options.is_dry),
-                around=cell.parts.running,
+                around=cell.above.running,
                 early=self.early if waits else None,
             )
         except NotationError as error:

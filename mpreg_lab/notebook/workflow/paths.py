@@ -1,9 +1,12 @@
 """Chooses the path of a workflow cell: the notebook runs it in order, or all its lines are steps.
 
 the cell                                                              its path
-needs what only steps have, such as an option, the cache or a store   steps
-runs on the user's own cluster, or has --always                       steps, or in order if that would not do
+has --detach, --dry-run or --check                                    steps
+needs what only steps have, such as an option, the cache or a store   steps, or in order with stretches of steps
+runs on the user's own cluster of processes, or has --always          steps, or in order with nodes that work ahead
 any other                                                             in order
+
+A cell leaves the path of steps if a line needs the notebook, or if a slow loop would be one step.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from mpreg_lab.cells.reading.scopes import assigned_names, root_of
 from mpreg_lab.cells.workflows.notation import BUILT_INTO_NODES
 from mpreg_lab.cells.workflows.rewriting import Written, call_place, statements_of
 from mpreg_lab.cells.workflows.syntax import Source
+from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.local import AUTOMATIC, LocalCluster
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook import settings
@@ -27,41 +31,58 @@ from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.workflow.steps.attributes import look_up
 
-from .divided_cell import DividedCell, read_or_divide
+from .division import CellDivision, divide, read_or_divide
 from .reading import ReadCell, WorkflowCell, read_quietly
 
 
-def choose_path(cell: WorkflowCell) -> CellText | ReadCell | DividedCell | None:
-    """Return the text of a cell that runs in order, or else its translation. None: that has no statements."""
-    if _has_flag_for_steps(cell):
-        return read_or_divide(cell)
-    cluster = cell.options.running_cluster()
-    is_chosen = bool(cell.options.cluster or settings.current.cluster)
+def choose_path(cell: WorkflowCell) -> ReadCell | CellText | CellDivision | None:
+    """Return the translation of a cell whose lines are steps, or else how it runs in order. None: it is empty."""
+    options = cell.options
+    if options.is_dry or options.detach or "get_ipython" not in cell.variables:
+        return read_quietly(cell)
+    cluster = None if _has_flag_for_steps(cell) else options.running_cluster()
+    if _has_flag_for_steps(cell) or _keeps_steps(cluster):
+        return _with_stretches(cell, divides_loops=False)
+    is_chosen = bool(options.cluster or settings.current.cluster)
     is_automatic = not is_chosen and (
         cluster is None or (isinstance(cluster, LocalCluster) and cluster.name == AUTOMATIC)
     )
     has_processes = is_automatic or (isinstance(cluster, LocalCluster) and not has_only_threads(cluster))
-    if not has_processes or _keeps_steps(cluster) or _has_line_for_steps(cell, cluster):
-        return read_or_divide(cell)
+    if not has_processes or _has_line_for_steps(cell, cluster):
+        return _with_stretches(cell, divides_loops=not (has_only_threads(cluster) or isinstance(cluster, Client)))
     try:
-        if is_automatic and not cell.options.always:
+        if is_automatic and not options.always:
             text = read_text(cell.shell, cell.text)
             return text if text.nodes else None
         read = read_quietly(cell)
-        if read is None or not (why := _why_in_order(read)):
+        if read is None or not (why := read.flow.rules.reason if read.flow.rules.here else _serial_loop(read)[1]):
             return read
-        if not cell.options.notebook.silent:
-            terminal.say(f"{why}, so the notebook runs the cell in order, and nodes work ahead")
+        _say_why(cell, why)
         return read_text(cell.shell, cell.text)
     except SyntaxError:  # The translation names the line, and knows the mistakes that one makes with options.
-        return read_or_divide(cell)
+        return read_quietly(cell)
+
+
+def _with_stretches(cell: WorkflowCell, *, divides_loops: bool) -> ReadCell | CellDivision | None:
+    path = read_or_divide(cell)
+    if isinstance(path, CellDivision):
+        _say_why(cell, path.reason)
+    elif path is not None and divides_loops and not (path.flow.rules.may_be_cached or path.flow.rules.stated):
+        line, why = _serial_loop(path)
+        if why and (divided := divide(cell, staying=[line])) is not None:
+            _say_why(cell, why)
+            return divided
+    return path
+
+
+def _say_why(cell: WorkflowCell, why: str) -> None:
+    if not cell.options.notebook.silent:
+        terminal.say(f"{why}, so the notebook runs the cell in order, and nodes work ahead")
 
 
 def _has_flag_for_steps(cell: WorkflowCell) -> bool:
     options = cell.options
-    if cell.continues is not None or "get_ipython" not in cell.variables:
-        return True
-    has_flag = options.threads or options.detach or options.cache or options.is_dry or not options.assign
+    has_flag = options.threads or options.cache or not options.assign
     needs_timer = IN_BROWSER and options.timeout is not None  # A tab has no thread that could stop a line.
     return has_flag or needs_timer or settings.current.retries > 0
 
@@ -110,16 +131,14 @@ def _functions_of(cluster: AnyCluster | None) -> set[str]:
     return {*BUILT_INTO_NODES, *offered}
 
 
-def _why_in_order(read: ReadCell) -> str:
-    """Return why the steps of a cell would not do. Empty: they would."""
-    flow = read.flow
-    if flow is not None and flow.rules.here:
-        return flow.rules.reason
+def _serial_loop(read: ReadCell) -> tuple[int, str]:
+    """Return the line of a slow loop that would be one step although it can be parallel, and a text that says so."""
     translated = read.draft.translation()[1]
     fan_outs = {line.group for line in translated.lines.values() if line.is_group or line.items is not None}
     serial = [use for use in translated.outcome.uses.statements if use.is_serial and use.group not in fan_outs]
-    if not (lines := {use.line for use in serial if not use.is_brief} - {*read.splitter.lines_with_stages}):
-        return ""
+    lines = {use.line for use in serial if not (use.is_brief or use.needs_step)}
+    if not (lines := lines - {*read.splitter.lines_with_stages}):
+        return 0, ""
     from mpreg_lab.notebook.parallel.dry_run import loops_in, would_be_parallel  # Most cells have no such loop.
 
     variables = read.cell.variables
@@ -128,5 +147,5 @@ def _why_in_order(read: ReadCell) -> str:
         if node.lineno in lines and AccessReader(variables, variables, [node]).cost_of(node) is Cost.HEAVY:
             loops = loops_in([node])
             if any(would_be_parallel(text.nodes[:position], loop, text.file, variables) for loop in loops):
-                return f"the loop in line {node.lineno} would be one step"
-    return ""
+                return node.lineno, f"the loop in line {node.lineno} would be one step"
+    return 0, ""

@@ -23,13 +23,14 @@ from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.errors import MpregError, NotationError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, running_cluster
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, names_of_cell
-from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
+from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.lineage.executions import Execution
 from mpreg_lab.notebook.lineage.remote_names import RemoteNames
 from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.notebook.output.cell_stages import nodes_of
 from mpreg_lab.notebook.output.errors import displayed_as, error_lines
 from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
+from mpreg_lab.notebook.output.resumption import HeldOutput
 from mpreg_lab.stages.splitter import Splitter
 from mpreg_lab.support.remarks import Advice, Note, may_advise
 from mpreg_lab.types import StepName
@@ -38,8 +39,8 @@ from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.attributes import look_up
 
+from .lines_above import LinesAbove
 from .options import WorkflowOptions
-from .parts import CellParts
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -60,7 +61,8 @@ class WorkflowCell:
         needed: See `Resumption`.
         follows_seeds: Whether its steps continue the seeded generators of the notebook.
         plain_lines: The lines that could be steps, but stay in the notebook. They raise their own errors, as steps do.
-        continues: The cell of which it is a part. None: it is a whole cell.
+        continues: The execution of the cell of which it is a stretch. None: it is a whole cell.
+        held: The output of steps that waits for the lines above them.
     """
 
     def __init__(self, options: WorkflowOptions, text: str, stays: str = "") -> None:
@@ -75,7 +77,7 @@ class WorkflowCell:
         self.needed: Collection[str] = ()
         self.follows_seeds = True
         self.plain_lines: set[int] = set()
-        self.continues: BuiltCell | None = None
+        self.continues: Execution | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
         """The line of each step that is known so far."""
@@ -84,7 +86,8 @@ class WorkflowCell:
         """For these two, see `BuiltCell`."""
         self.left_out = ""
         """See `Run._left_out`."""
-        self.parts = CellParts(self.text, self.variables)
+        self.held = HeldOutput()
+        self.above = LinesAbove(self.text, self.variables)
 
     @property
     def shell(self) -> InteractiveShell:
@@ -94,7 +97,7 @@ class WorkflowCell:
 
     @property
     def has_own_variables(self) -> bool:
-        """Whether it is a part of a cell without `--assign`, which assigns a copy of the notebook's variables."""
+        """Whether it is a stretch of a cell with `--no-assign`, which assigns a copy of the notebook's variables."""
         return self.variables is not self.options.notebook.names
 
     def part(self, options: WorkflowOptions, text: str, stays: str = "") -> WorkflowCell:
@@ -102,12 +105,8 @@ class WorkflowCell:
         part = WorkflowCell(options, text, stays)
         part.variables = self.variables
         part.doubts = self.doubts
-        part.needed = self.needed
         part.plain_lines = self.plain_lines
-        part.replacements = self.replacements
-        part.whole_lines = self.whole_lines
-        part.left_out = self.left_out
-        part.parts = self.parts
+        part.held = self.held
         return part
 
     def watching_placed_calls(self, draft: Draft) -> AbstractContextManager[None]:

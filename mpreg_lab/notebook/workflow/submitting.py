@@ -11,6 +11,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.cache.outdated import mark_outdated
 from mpreg_lab.client.loop.cookie_watch import CookieWatch
 from mpreg_lab.client.runs.run import Run
@@ -19,7 +20,7 @@ from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of
-from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, displays_of, shown_if_slow
+from mpreg_lab.notebook.display.run_display import RunDisplay, WorkflowPreview, shown_if_slow
 from mpreg_lab.notebook.earlier_runs import UsedResults, item_of, variable_of
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage.cell_names import BuiltCell, cell_names
@@ -49,6 +50,13 @@ class Submission(NamedTuple):
     shown: Sequence[RunDisplay]
     """The view of the workflow, if submitting took long enough to show it."""
     clock: CellClock
+    resumption: Resumption | None
+    """None: the cell does not wait."""
+
+    @property
+    def rest(self) -> Rest | None:
+        """The lines that its steps have left to the notebook, after their end. None: there are none."""
+        return None if self.resumption is None else self.resumption.rest
 
 
 def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) -> Submission:
@@ -60,15 +68,13 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         noted = record_cell(built)
         if not options.detach:
             _note_placed_lines(built)
-            noted.resumption = Resumption(built.outcome, cell.variables, cell.needed, cell.parts.held)
+            noted.resumption = Resumption(built.outcome, cell.variables, cell.needed, cell.held)
         say_what_ran_here(built, caches=options.cache or client_of(cluster).caches)
 
     workflow = _watched(built, cluster, until_shown)
     run = None
-    earlier_views = displays_of(cell.parts.run)
-    notebook = options.notebook._replace(silent=True) if earlier_views else options.notebook
     try:
-        with cell.without_traceback(), shown_if_slow(notebook, preview, options.out) as shown:
+        with cell.without_traceback(), shown_if_slow(options.notebook, preview, options.out) as shown:
             clock = CellClock(cell.began_at)
             run = _start(workflow, cluster, built)
             clock.note_submitted(built.read.mentioned.read, cell.variables)
@@ -77,13 +83,13 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         run_with_stage = None if built.skipped_stages is None else built.skipped_stages.run_with
         run.note_cell(built.outcome.values, run_with_stage, _builder_without_stages(built))
         run._left_out = cell.left_out
-        cell.parts.add_run(run, built.outcome, cell.lines)
+        cell.above.add_run(run, built.outcome, cell.lines)
         cell_names(cell.variables).add(noted, run)
     except KeyboardInterrupt:
         if run is not None:
             run.cancel()
         raise
-    return Submission(built, run, noted, shown or earlier_views, clock)
+    return Submission(built, run, noted, shown, clock, noted.resumption)
 
 
 def _note_placed_lines(built: BuiltWorkflow) -> None:
@@ -164,7 +170,7 @@ def record_cell(built: BuiltWorkflow) -> BuiltCell:
         in_functions = {used for use in built.outcome.uses.statements for used in use.names}
         execution = begin_execution(cell, built.outcome.names, in_functions, read.origins, built.items, read.used)
     else:
-        execution = cell.continues.execution
+        execution = cell.continues
     history = None if built.cluster is None else weakref.ref(built.cluster.runs)
     mentioned = read.mentioned
     early = (mentioned.assigned & mentioned.read) - read.earlier.keys()

@@ -7,7 +7,7 @@ sweep, is a stage of its statement.
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
 from msgspec.structs import replace
@@ -17,7 +17,7 @@ from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
 from mpreg_lab.workflow.loop_log import Cells, LoggedBatch
 from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import RunStatus, StepState, StepStatus, StepTable
+from mpreg_lab.workflow.record import Attempt, RunStatus, StepState, StepStatus, StepTable
 
 from .cell_lines import LinesRecord
 from .iterations import IterationsRecord
@@ -92,6 +92,57 @@ class ObservedCall(NamedTuple):
     began_at: float
 
 
+class ObservedSteps(NamedTuple):
+    """Statements that are the steps of a run.
+
+    Attributes:
+        began_at: When the clock of their states began, in seconds since 1970.
+        states: By their positions.
+    """
+
+    began_at: float
+    states: Mapping[int, StepState]
+    calls: Sequence[ObservedCall]
+    loops: Sequence[ObservedLoop]
+
+
+def has_succeeded(state: StepState) -> bool:
+    """Whether a step has a result, if only that of `on_error`."""
+    return state.status.succeeded or state.fallback is not None
+
+
+def instant_state(at_s: float) -> StepState:
+    """Return the state of a statement that the notebook has run for steps, such as an import. It is not timed."""
+    return StepState(
+        status=StepStatus.DONE,
+        node=NOTEBOOK,
+        attempts=1,
+        ready_s=at_s,
+        sent_s=at_s,
+        started_s=at_s,
+        ended_s=at_s,
+        known_s=at_s,
+    )
+
+
+def shifted(state: StepState, offset_s: float) -> StepState:
+    """Return a state on a clock that began earlier."""
+    times = {name: at_s + offset_s for name in _TIMES if (at_s := getattr(state, name)) is not None}
+    return replace(state, earlier=_shifted_attempts(state.earlier, offset_s), **times)
+
+
+def _shifted_attempts(attempts: Sequence[Attempt], offset_s: float) -> tuple[Attempt, ...]:
+    return tuple(
+        replace(
+            each,
+            sent_s=each.sent_s + offset_s,
+            started_s=None if each.started_s is None else each.started_s + offset_s,
+            ended_s=each.ended_s + offset_s,
+        )
+        for each in attempts
+    )
+
+
 class ObservedRecord(LinesRecord):
     """The statements of a cell, followed by the iterations of its loops. It has no values of the user.
 
@@ -131,9 +182,9 @@ class ObservedRecord(LinesRecord):
             row = self.table.append(statement.name, FunctionName(statement.code), statement.needs, ())
             self.table.set(row, state)
             for name in statement.writes:
-                if state.started_s is not None or state.status is StepStatus.REUSED or name not in self.writers:
+                if state.started_s is not None or state.status.succeeded or name not in self.writers:
                     self.writers[name] = row
-        ended = [state.ended_s is not None or state.status is StepStatus.REUSED for state in states]
+        ended = [state.ended_s is not None or state.status.succeeded for state in states]
         self.assigned = {name for name, row in self.writers.items() if ended[row]}
         for call in calls:
             self._add_call(call, statements[call.statement], states[call.statement])
@@ -141,6 +192,7 @@ class ObservedRecord(LinesRecord):
             if loop.iterations.logged:
                 self._add_loop(loop, statements[loop.statement], loop.iterations.log.began_at - began_at)
         self.collectors = set(self._collectors(loops))
+        self.nodes = tuple(dict.fromkeys([NOTEBOOK, *filter(None, self.table.node)]))
 
     @property
     def headline(self) -> str:
@@ -149,7 +201,7 @@ class ObservedRecord(LinesRecord):
             return self.progress.headline
         counts = self.statement_counts
         if self.status is RunStatus.RUNNING:
-            done = counts[StepStatus.DONE] + counts[StepStatus.REUSED]
+            done = sum(count for status, count in counts.items() if status.succeeded)
             return f"{done:,} of {counted(self._statements, 'statement')} done"
         states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
         text = f"{counted(self._statements, 'statement')}: {states}"
@@ -172,6 +224,10 @@ class ObservedRecord(LinesRecord):
             len(self.members(StepName(name))) + others.total()
             for name, others in zip(self.loops, self.unlisted.values(), strict=True)
         ]
+
+    def has_succeeded(self, row: int) -> bool:
+        """Whether a statement has a result, if only that of `on_error`."""
+        return self.table.status[row].succeeded or row in self.table.fallback
 
     def variables_of(self, row: int) -> list[str]:
         """Return the variables that still have the value which a statement has given them."""
@@ -220,14 +276,11 @@ class ObservedRecord(LinesRecord):
     def _add_call(self, call: ObservedCall, statement: Statement, of_statement: StepState) -> None:
         table = self.table
         offset_s = max(0.0, call.began_at - (self.began_at or 0.0))  # It can leave just before the first line begins.
-        times = {name: getattr(call.state, name) for name in _TIMES}
-        state = replace(call.state, **{name: at_s + offset_s for name, at_s in times.items() if at_s is not None})
+        state = shifted(call.state, offset_s)
         if not (state.status.succeeded or state.status is StepStatus.RUNNING):
             return  # The notebook may yet make the call.
         if call.is_reused:
             state = StepState(status=StepStatus.REUSED)
-        if state.node is not None and state.node not in self.nodes:
-            self.nodes = (*self.nodes, state.node)
         if call.is_whole:
             if of_statement.status.succeeded or not of_statement.status.ended:
                 table.set(call.statement, state)
@@ -284,20 +337,11 @@ def _unlisted(iterations: IterationsRecord) -> Counter[StepStatus]:
 
 def _copy_rows(source: StepTable, table: StepTable, first: int, offset_s: float) -> None:
     """Fill the last rows of a table with iterations, whose times count from the start of their loop."""
-
-    def shifted(at_s: float | None) -> float | None:
-        return None if at_s is None else at_s + offset_s
-
     for name in ("status", "node", "attempts"):
         getattr(table, name)[first:] = getattr(source, name)
     for name in _TIMES:
-        getattr(table, name)[first:] = map(shifted, getattr(source, name))
-    for name in ("failure", "usage", "cache", "waits_for"):
+        getattr(table, name)[first:] = [None if at_s is None else at_s + offset_s for at_s in getattr(source, name)]
+    for name in ("failure", "usage", "cache", "waits_for", "fallback", "printed"):
         getattr(table, name).update((first + row, value) for row, value in getattr(source, name).items())
     for row, attempts in source.earlier.items():
-        table.earlier[first + row] = tuple(
-            replace(
-                each, sent_s=each.sent_s + offset_s, started_s=shifted(each.started_s), ended_s=each.ended_s + offset_s
-            )
-            for each in attempts
-        )
+        table.earlier[first + row] = _shifted_attempts(attempts, offset_s)

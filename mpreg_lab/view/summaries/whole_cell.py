@@ -12,7 +12,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Group
 from mpreg_lab.workflow.other_lines import OtherLines, Part
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepStatus, StepTable
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepState, StepTable
 from mpreg_lab.workflow.steps.names import line_of
 
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
@@ -31,7 +31,7 @@ def with_other_lines(record: RunRecord) -> RunRecord:
     others = record.other_lines
     if others is None or record.cell is None:
         return record
-    parts = [others.own._replace(record=record), *others.parts]
+    parts = [others.own._replace(record=record), others.above]
     began_at = min((part.record.began_at for part in parts if part.record.began_at is not None), default=0.0)
     offsets_s = [(part.record.began_at or began_at) - began_at for part in parts]
     rows = sorted((row for number, part in enumerate(parts) for row in _rows_of(part, number)), key=_first_line)
@@ -48,7 +48,7 @@ def with_other_lines(record: RunRecord) -> RunRecord:
     whole.now_s = max(part.record.now_s + offset_s for part, offset_s in zip(parts, offsets_s, strict=True))
     whole.nodes = tuple(dict.fromkeys(node for part in parts for node in part.record.nodes))
     whole.faults = tuple([replace(fault, now_s=fault.now_s + offsets_s[0]) for fault in record.faults])
-    _settle(whole, has_ended_early=record.status is not RunStatus.DONE and not others.own.repeated)
+    whole.duration_s = None if whole.status is RunStatus.RUNNING else whole.now_s
     return whole
 
 
@@ -57,12 +57,8 @@ def _first_line(row: _Row) -> int:
 
 
 def _rows_of(part: Part, number: int) -> list[_Row]:
-    rows = []
-    for key, name in enumerate(part.record.table.names):
-        lines = part.lines.get(name) or part.lines.get(line_of(name), ())
-        if part.repeated.isdisjoint(lines):
-            rows.append(_Row(lines, number, key))
-    return rows
+    names = enumerate(part.record.table.names)
+    return [_Row(part.lines.get(name) or part.lines.get(line_of(name), ()), number, key) for key, name in names]
 
 
 def _names_of(parts: Sequence[Part], rows: Sequence[_Row]) -> tuple[list[dict[str, StepName]], dict[str, CellLine]]:
@@ -77,8 +73,7 @@ def _names_of(parts: Sequence[Part], rows: Sequence[_Row]) -> tuple[list[dict[st
     taken: set[str] = set()
     for part, own in zip(parts, shown, strict=True):
         captions = part.record.cell.lines
-        if not part.repeated:
-            own.update(dict.fromkeys(captions))  # A fan-out may have no steps yet.
+        own.update(dict.fromkeys(captions))  # A fan-out may have no steps yet.
         names.append({})
         for name in own:
             numbered = (f"{name} ({number})" for number in count(1))
@@ -174,25 +169,3 @@ def _add_arrows(rows: Sequence[_Row], needs: list[list[int]], others: OtherLines
                 # Between two fan-outs, an arrow for each pair would be too many.
                 added = makers if len(readers) == 1 else makers[-1:]
                 needs[reader] = list(dict.fromkeys([*needs[reader], *added]))
-
-
-def _settle(whole: RunRecord, *, has_ended_early: bool) -> None:
-    """Give a record the status of all its lines, which follow the end of its run."""
-    table = whole.table
-    if whole.status is RunStatus.RUNNING:
-        return
-    failed = [row for row in table.failure if table.status[row] is StepStatus.FAILED and row not in table.fallback]
-    is_open = [not status.ended for status in table.status]
-    if not has_ended_early:
-        if failed:
-            whole.status = RunStatus.FAILED
-        elif StepStatus.CANCELLED in table.status:
-            whole.status = RunStatus.CANCELLED
-        else:
-            whole.status = RunStatus.RUNNING if any(is_open) else RunStatus.DONE
-    whole.duration_s = None if whole.status is RunStatus.RUNNING else whole.now_s
-    for row in range(len(table)) if whole.status is not RunStatus.RUNNING else ():
-        if is_open[row] and failed:
-            table.set(row, StepState(status=StepStatus.SKIPPED, because=table.names[min(failed)]))
-        elif is_open[row]:
-            table.set(row, StepState(status=StepStatus.CANCELLED))

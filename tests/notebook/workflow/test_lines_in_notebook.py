@@ -1,16 +1,14 @@
 """A line that needs the notebook takes only itself there, and one run shows all lines of its cell."""
 
-import asyncio
 import os
 import random
-import warnings
 
 import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab import Run
 from mpreg_lab.cluster.local import running_clusters
-from mpreg_lab.errors import MagicError, NotationError, WorkflowError
+from mpreg_lab.errors import MagicError, NotationError
 from mpreg_lab.notebook.output.cell_findings import cannot_be_sent
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from tests.notebook.magics import test_magics
@@ -39,6 +37,10 @@ def noted(n):
     return n
 def place(_): return os.getpid()
 """
+
+
+ASK_FOR_STEPS = "%mpreg config retries 1"
+"""Without it, a cluster of processes only works ahead for a cell that needs the notebook."""
 
 
 @pytest.fixture
@@ -78,7 +80,7 @@ CELLS = [
         "(n,) = db.execute('select 4').fetchone()\nm = square(n)\nstore.save(db.execute('select ?', [m]).fetchall())",
         [3],
     ),
-    ("x = square(2)\nstore.save(x)\ny = square(x)\nz = square(y)\nstore.save(z)", [4, 5]),
+    ("x = square(2)\nstore.save(x)\ny = square(x)\nz = square(y)\nstore.save(z)", [2, 4, 5]),
     ("x = square(2); store.save(x)\ny = square(x)\nstore.save(y)", [3]),
     # These lines go with the one that needs the notebook.
     ("x = square(3)\nitems = (n + x for n in range(3))\nstore.save(list(items))", [2]),
@@ -123,8 +125,8 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
 
     ran = notebook.user_ns["run"]
     steps = by_lines(ran.record).steps
-    assert "so the notebook runs lines 2, 3, 5, 6 itself" in shown.stdout
-    assert "2" in [*shown.stdout.splitlines(), *(each.data["text/plain"] for each in shown.outputs)]
+    assert "so the notebook runs the cell in order" in shown.stdout
+    assert notebook.last_execution_result.result == 2
     assert {name: step.plan.needs for name, step in steps.items() if name != "k"} == {
         "rows": (),
         "n": ("rows",),
@@ -139,10 +141,10 @@ def test_one_run_has_all_lines_with_their_arrows_times_and_values(notebook):
     assert list(Run.from_json(ran.to_json()).record.steps) == list(steps)
     assert "store.save(pid)" in ran.to_html()
     assert run(notebook, "rows") == "of the notebook"
-    with pytest.raises(WorkflowError, match="Run the cell again"):
-        ran.rerun(from_step="k")
     execute(notebook, "later = square(k + n)", "--no-assign")
     assert run(notebook, "run['later']") == 4
+    assert ran.rerun(from_step="k")["k"] == 2
+    assert run(notebook, "rows, 'k' in dir()") == ("of the notebook", False)
 
 
 STATE = """
@@ -233,21 +235,24 @@ WITH_STATE = {
     "x = call(rows, 'sort')": "rows == [1, 2, 3]",
     "x = log_in('teacher')": "os.environ.pop('SHOP_USER', '') == 'teacher'",
     "x = widen()": "(pd.options.display.max_colwidth, pd.reset_option('display.max_colwidth'))[0] == 77",
-    # These are steps.
+}
+AS_STEPS = {
     "x = pd.Series(rows).apply(words).sum()": "os.getpid() not in x",
     "x = pd.DataFrame({'n': rows}).pipe(with_place).id.tolist()": "os.getpid() not in x",
     "x = padded(rows), place(0)": "x[0] == [3, 1, 2, 0] and x[1] != os.getpid()",
 }
 
 
+@pytest.mark.parametrize("asks_for_steps", [False, True])
 @pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
-def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook, tmp_path, monkeypatch):
+def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook, tmp_path, monkeypatch, asks_for_steps):
+    run(notebook, ASK_FOR_STEPS * asks_for_steps)
     (tmp_path / "ticket_office.py").write_text(TICKET_OFFICE)
     monkeypatch.syspath_prepend(tmp_path)
     notebook.run_cell(f"import ticket_office\n{STATE}", store_history=True).raise_error()
     wrong = []
 
-    for text, expected in WITH_STATE.items():
+    for text, expected in (WITH_STATE | AS_STEPS if asks_for_steps else WITH_STATE).items():
         execute(notebook, f"rows = store.load()\n{text}\nstore.save(x)")
         wrong += [] if notebook.ev(expected) else [text]
 
@@ -298,31 +303,81 @@ def test_a_placed_step_can_stand_between_lines_that_need_the_notebook(notebook, 
     assert run(notebook, "db.execute('select n from report').fetchall()") == [(9,)]
 
 
-def test_options_on_both_sides_of_a_line_that_needs_the_notebook_are_refused_before_anything_runs(notebook):
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign", "--cache", "--threads"])
+def test_options_can_stand_on_both_sides_of_a_line_that_needs_the_notebook(notebook, flags):
+    text = "x = square(2) | retries(1)\nstore.save(x)\ny = square(x) | retries(1)\nstore.save(y)"
+
+    execute(notebook, text, flags)
+
+    assert run(notebook, "store.saved, run['y']") == ([4, 16], 16)
+    assert lines_of(notebook) == ([3, 5], [2, 4])
+
+
+def test_a_line_with_options_that_needs_the_notebook_is_refused_before_anything_runs(notebook):
     with pytest.raises(NotationError, match="has options"):
-        execute(notebook, "store.save(0)\nx = square(2) | retries(1)\nstore.save(x)\ny = square(x) | retries(1)")
+        execute(notebook, "store.save(0)\nx = square(2) | retries(1); store.save(x)")
 
     assert run(notebook, "store.saved") == []
 
 
-def test_a_failed_step_keeps_the_lines_below_it_from_running_and_a_rerun_says_so(notebook):
-    with pytest.raises(TypeError):
-        execute(notebook, "rows = store.load()\nx = square(rows)\nstore.save(x)")
+FAILING = """
+def inverse(n):
+    with open("calls.txt", "a") as file:
+        file.write(str(n))
+    return 6 // (n - len(os.listdir()))
+"""
 
-    assert run(notebook, "store.saved, rows") == ([], [3, 1, 2])
-    assert run(notebook, "run.frame().status.tolist()") == ["done", "failed", "skipped"]
-    with capture_output() as shown:
-        notebook.run_cell("def square(n): return 0\n%mpreg rerun run")
-    assert "not repeat line 4" in shown.stdout + str([each.data for each in shown.outputs])
+
+@pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
+def test_a_rerun_reuses_the_finished_steps_and_runs_the_rest_once(notebook, flags, tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    run(notebook, FAILING)
+    text = "store.save('above')\nx = [inverse(n) | limit(1) for n in (3, 1, 4)]\nstore.save(x)"
+
+    with pytest.raises(ZeroDivisionError):
+        execute(notebook, text, flags)
+    assert run(notebook, "store.saved, run.frame().status.tolist()[:3]") == (["above"], ["done", "failed", "skipped"])
+    (tmp_path / "a").touch()
+    notebook.run_cell("%mpreg rerun --from-failed -o run").raise_error()
+
+    assert run(notebook, "store.saved") == ["above", [3, -6, 2]]
+    assert sorted((tmp_path / "calls.txt").read_text()) == list("1134")
+    assert run(notebook, "run.frame('x').result.tolist()") == [3, -6, 2]
+
+
+def test_a_rerun_of_steps_saves_the_cells_value_and_keeps_a_newer_variable(notebook):
+    run(notebook, "def first(): return 1 // factor\nfactor = 0")
+    with pytest.raises(ZeroDivisionError):
+        execute(notebook, "x = first() | retries(1)\nstore.save(x)")
+    notebook.run_cell("factor, x = 1, 'newer'", store_history=True)
+
+    notebook.run_cell("%mpreg rerun --from-failed").raise_error()
+
+    assert run(notebook, "store.saved, x") == ([1], "newer")
+
+
+def test_the_value_of_on_error_reaches_the_lines_below_and_the_run(notebook):
+    execute(notebook, "x = square(None) | on_error(0)\nstore.save(x)")
+
+    assert run(notebook, "store.saved, run['x'], run.status") == ([0], 0, "done")
 
 
 def test_an_error_below_the_steps_is_raised_and_drawn(notebook):
-    with pytest.raises(NotationError, match="ZeroDivisionError") as caught:
+    with pytest.raises(ZeroDivisionError):
         execute(notebook, "x = square(0)\nstore.save(1 / x)\nstore.save(2)")
 
-    assert caught.value.line == 3
     assert run(notebook, "x, store.saved, run.frame().status.tolist()") == (0, [], ["done", "failed", "skipped"])
     assert by_lines(notebook.user_ns["run"].record).status == "failed"
+
+
+@pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
+def test_a_slow_loop_that_would_be_one_step_is_parallel_beside_a_line_with_options(notebook):
+    run(notebook, "def slow(n):\n    time.sleep(0.1)\n    return os.getpid()")
+    loop = "pids = set()\nfor n in range(k * k):\n    try:\n        pids.add(slow(n))\n    except ValueError:\n        break"
+
+    execute(notebook, f"k = square(2) | retries(1)\n{loop}")
+
+    assert len(run(notebook, "pids - {os.getpid()}")) == 2
 
 
 UNFORESEEN = """
@@ -371,7 +426,7 @@ def test_the_notebook_makes_a_value_that_it_needs_and_that_has_stayed_on_its_nod
         plain = {}
         exec(f"{NOTEBOOK}\n{UNFORESEEN}\n{text}\ndb.close()", plain)
         expected[text] = plain["store"].saved
-        run(notebook, f"{UNFORESEEN}\nstore.saved = []")
+        run(notebook, f"{ASK_FOR_STEPS}{UNFORESEEN}\nstore.saved = []")
 
         execute(notebook, text, flags)
 
@@ -382,7 +437,7 @@ def test_the_notebook_makes_a_value_that_it_needs_and_that_has_stayed_on_its_nod
 
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
 def test_only_a_value_that_is_needed_makes_its_line_run_again(notebook):
-    run(notebook, "import re")
+    run(notebook, f"{ASK_FOR_STEPS}\nimport re")
     line = "it, m = vars(re)['finditer']('a', 'aa'), square(n)"
 
     in_loop = execute(notebook, f"for n in range(2):\n    {line}\nstore.save(m)")
@@ -408,7 +463,7 @@ home, up = os.getpid(), abs
 
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
 def test_a_result_that_cannot_be_loaded_is_made_again_or_stops_the_cell(notebook):
-    run(notebook, UNLOADABLE)
+    run(notebook, ASK_FOR_STEPS + UNLOADABLE)
 
     with pytest.raises(MagicError, match="not run line 3, because 'up'"):
         execute(notebook, "up = remote(home) | retries(1)\nstore.save(up.pid)")
@@ -419,17 +474,13 @@ def test_a_result_that_cannot_be_loaded_is_made_again_or_stops_the_cell(notebook
     assert run(notebook, "store.saved") == [os.getpid()]
 
 
-def test_each_rerun_says_that_it_leaves_out_the_lines_below_the_steps(notebook):
+def test_a_rerun_of_only_the_steps_says_that_it_leaves_out_the_lines_below(notebook):
     execute(notebook, "x = square(2)\nstore.save(x)")
 
     with pytest.warns(UserWarning, match="does not repeat line 3"):
-        again = notebook.user_ns["run"].rerun()
-    with pytest.warns(UserWarning, match="does not repeat line 3"):
-        asyncio.run(again.rerun_async())
-
-    execute(notebook, "rows = store.load()\nx = square(rows[0])")
-    with warnings.catch_warnings(action="error"):
-        assert notebook.user_ns["run"].rerun()["x"] == 9
+        notebook.user_ns["cluster"].runs[-1].rerun()
+    assert notebook.user_ns["run"].rerun()["x"] == 4
+    assert run(notebook, "store.saved") == [4, 4]
 
 
 def test_after_a_value_could_not_be_sent_the_last_run_has_all_lines(notebook):
@@ -438,9 +489,9 @@ def test_after_a_value_could_not_be_sent_the_last_run_has_all_lines(notebook):
     shown = execute(notebook, text)
 
     ran = notebook.user_ns["run"]
-    assert lines_of(notebook) == ([3, 4], [2, 5])
+    assert lines_of(notebook) == ([3, 4, 6], [2, 5])
     assert (ran["a"], ran["b"], ran.frame().status.unique().tolist()) == ([0, 1, 4], 16, ["done"])
-    assert "a[2]" in ran.to_dot()
+    assert "[2]" in ran.to_dot()
     assert "square" in ran.to_html()
     assert shown.stdout.count("Timeline") == 1
 
@@ -491,6 +542,7 @@ def published(table): table.to_csv("published.csv")
 @pytest.mark.parametrize("flags", ["--assign", "--no-assign"])
 @pytest.mark.parametrize("notebook", ["1 --processes"], indirect=True)
 def test_the_changes_above_a_write_reach_the_notebook_and_slow_calls_stay_steps(notebook, flags):
+    run(notebook, ASK_FOR_STEPS)
     notebook.run_cell(SALES, store_history=True).raise_error()
     text = (
         "sales['amount'] = sales.amount.fillna(100)\nmodel.fit([[1], [2]], [1, 2])\n"
@@ -578,7 +630,9 @@ def test_lines_above_a_write_stay_if_they_are_brief_or_their_steps_would_cost_to
 
     def steps_for(text):
         execute(notebook, f"titles = ['A'] * len(store.load())\n{text}\nstore.save(1)", "")
-        return len(notebook.user_ns["run"].record.steps)
+        return sum(
+            "[" in name and step.node != "notebook" for name, step in notebook.user_ns["run"].record.steps.items()
+        )
 
     assert steps_for("x = sales.dropna()\ny = x.amount * 2") == 0
     assert notebook.user_ns["run"]["y"].tolist() == [6, 18]

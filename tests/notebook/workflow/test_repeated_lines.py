@@ -118,6 +118,7 @@ def test_lines_that_lose_no_change_stay_steps(notebook):
 
 
 def test_a_call_whose_argument_shares_objects_with_a_global_variable_runs_only_in_the_notebook(notebook):
+    define(notebook, "%mpreg config view plain")
     for call in ("tune(scale)", "reset(scale)"):
         assert "may change objects that 'scale' and 'tuner' share" in execute(notebook, f"n = {call}"), call
 

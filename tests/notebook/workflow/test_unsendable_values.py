@@ -12,7 +12,6 @@ from mpreg_lab.errors import (
     UnknownStepError,
     UnserialisableArgumentError,
     UnserialisableResultError,
-    WorkflowError,
 )
 from mpreg_lab.values.payload import Payload
 from tests.notebook.magics import test_magics
@@ -104,9 +103,7 @@ def test_without_assign_the_values_go_to_the_run_and_to_later_cells_only(noteboo
     assert {name for name in notebook.user_ns.keys() - before if not name.startswith("_")} == {"run"}
     assert run.results == {"pid": run["pid"], "weak": [(0, 1), (1, 2)]}
     assert run["pid"] != os.getpid()
-    for refused in (run.rerun, run.to_python):
-        with pytest.raises(WorkflowError, match="the notebook has finished lines"):
-            refused()
+    assert run.rerun()["weak"] == [(0, 1), (1, 2)]
     execute(notebook, "count = both(len(weak), len(roads))", "--no-assign")
     assert notebook.user_ns["run"]["count"] == [2, 3]
 
@@ -136,14 +133,18 @@ def test_a_line_whose_argument_has_an_effect_is_finished_without_repeating_it(no
 
 
 def test_an_error_of_a_line_that_the_notebook_finishes_has_its_line(notebook):
-    with pytest.raises(NotationError, match="ZeroDivisionError") as caught:
+    with pytest.raises(ZeroDivisionError):
         execute(notebook, "n = sum(levels)\nresult = min(merged(n), key=lambda x: 1 / (x - 1))")
 
-    assert caught.value.line == 3
+    assert list(notebook.user_ns["run"].errors) == ["result"]
 
 
 def test_no_placeholder_is_returned_as_a_value(notebook):
-    execute(notebook, "hit = re.search('[0-9]', texts[0])\nnumber = hit.group()\nif number == '2':\n    never = 1")
+    cell = "hit = re.search('[0-9]', texts[0])\nnumber = hit.group()\nif number == '2':\n    never = 1"
+    execute(notebook, cell)
+    assert notebook.ev("hit[0], number") == ("1", "1")
+    define(notebook, "del hit, number")
+    execute(notebook, cell, "--no-assign")
     run = notebook.user_ns["run"]
 
     assert run["number"] == "1"

@@ -58,7 +58,7 @@ from .ordered_effects import ordered_effect
 from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
-from .unsent_state import active_patch, called_setter, changed_cache
+from .unsent_state import active_patch, called_setter, changed_cache, remembered_draw
 
 
 class StaysError(Exception):
@@ -177,8 +177,9 @@ class Prepared:
             return
         names = self._check.names | mentions(self.function.__code__).names
         scope, file = self.context.scope, self.origin.file
-        reason = called_setter(scope, file, libraries, names)
-        if (reason := reason or changed_cache(scope, file, self._check.memoized.values())) is not None:
+        memoized = self._check.memoized.values()
+        reason = called_setter(scope, file, libraries, names) or changed_cache(scope, file, memoized)
+        if (reason := reason or remembered_draw(scope, memoized)) is not None:
             raise StaysError(reason)
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:

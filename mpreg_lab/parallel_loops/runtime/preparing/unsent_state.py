@@ -5,6 +5,7 @@ Only texts show where to look, so this is a guess. A wrong match keeps a loop in
 
 from __future__ import annotations
 
+import ast
 import gc
 import linecache
 import os
@@ -16,6 +17,8 @@ from types import ModuleType
 from typing import Any
 
 from mpreg_lab import earlier_cells
+from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.survey import Surveyor
 from mpreg_lab.engine.settings.open_contexts import FOLLOWED
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.scope import Scope
@@ -90,6 +93,20 @@ def changed_cache(scope: Scope, file: str, memoized: Iterable[object]) -> Reason
             variables = re.findall(rf"\b(\w+) *= *(?:\w+\.)*{call}", text) if name in text else None
             if variables is not None and re.search(f"(?:{_any_of(call, variables)}){_CHANGE}", text):
                 return Reason(0, f"uses {name!r}, whose cached objects other lines change", Cause.CHECK)
+    return None
+
+
+def remembered_draw(scope: Scope, memoized: Iterable[Any]) -> Reason | None:
+    """Return why a `functools.cache` must be the notebook's. Each node would remember another id for the same key."""
+    for function in memoized:
+        surveyor = Surveyor({**scope.notebook, "mpreg_function": function.__wrapped__}, may_be_cached=False)
+        try:
+            facts = surveyor.peek(ast.parse("mpreg_function()").body[0])
+        finally:
+            surveyor.release()
+        if facts.has_new_values or Act.DRAWS in facts.effects.acts:
+            name = getattr(function, "__name__", "a function")
+            return Reason(0, f"uses {name!r}, whose cache keeps random values", Cause.CHECK)
     return None
 
 

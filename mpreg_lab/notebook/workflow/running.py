@@ -1,0 +1,74 @@
+"""Takes lines that are all steps through their phases: build, submit, show. They are a whole cell, or a stretch."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import ExitStack
+
+from mpreg_lab.cells.workflows.shared_tables import SharedTable
+from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.runs.run import Run
+from mpreg_lab.notebook.clusters import AnyCluster, is_connection
+from mpreg_lab.notebook.display.run_display import watch
+from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.notebook.output.cell_stages import LoopFailures
+
+from .building import BuiltWorkflow
+from .options import can_use_threads
+from .submitting import Submission, record_cell, submit
+
+
+def run_steps(
+    built: BuiltWorkflow, cluster: AnyCluster, on_start: Callable[[Submission], object] = lambda _: None
+) -> tuple[Submission, Run | None]:
+    """Start a run, show it and its output, and wait for its end. Raise its exception if it fails.
+
+    `CellNames.update` assigns the results as soon as a run ends, because failed runs, detached runs and reruns assign
+    too. What is left are the lines with values that cannot be sent or with lost changes: see `Submission.rest`.
+
+    Returns:
+        The submission, and the run if the cell shows it.
+    """
+    cell, options = built.read.cell, built.read.cell.options
+    with ExitStack() as until_shown:
+        submission = submit(built, cluster, until_shown)
+        on_start(submission)
+        shown = watch(
+            options.notebook,
+            submission.run,
+            options.out,
+            detach=options.detach,
+            cell=(cell.text, cell.lines),
+            shown=submission.shown,
+            loops=LoopFailures(built.rests, options.placements()),
+        )
+    # After a failure in a loop, another run can have taken the place of the first.
+    submission = submission._replace(run=submission.noted.execution.cell.run() or submission.run)
+    submission.noted.resumption = None
+    if options.detach and is_connection(cluster) and not options.notebook.silent:
+        options.notebook.say("The run still ends with this kernel, although its cluster runs elsewhere.")
+    if not options.notebook.silent and submission.rest is None:
+        _advise_on_speed(submission, cluster)
+    if submission.resumption is not None and submission.resumption.error is not None:
+        with cell.without_traceback():
+            raise submission.resumption.error
+    return submission, shown
+
+
+def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
+    options = submission.built.read.cell.options
+    has_lost = submission.clock.advise(submission.run)
+    if not has_lost and not options.threads:  # The remedies are clusters, which --threads would not use.
+        shares_table = any(isinstance(doubt, SharedTable) for doubt in submission.built.read.splitter.doubts)
+        may_use_threads = not (options.jobs or shares_table) and can_use_threads(submission.built.workflow, cluster)
+        advise(submission.run.record, may_use_threads=may_use_threads, in_magic=True)
+
+
+def end_without_steps(built: BuiltWorkflow) -> object:
+    """Assign the names of lines that have done all their work in the notebook, and return the value of the last."""
+    cell, outcome = built.read.cell, built.outcome
+    empty = outcome.end_without_steps()
+    cell.variables.update(empty if cell.options.assign else {})
+    cell_names(cell.variables).add_values(record_cell(built), None)
+    cell_names(cell.variables).update()
+    return outcome.last if outcome.has_value else None
