@@ -7,7 +7,7 @@ RUN := $(VENV)/bin/python -m
 READY := $(VENV)/installed
 NODE_READY := node_modules/installed
 MODEL_LIBRARIES := $(CURDIR)/build/bench-models
-BIOME := $(VENV)/bin/node node_modules/@biomejs/biome/bin/biome
+BIOME := node node_modules/@biomejs/biome/bin/biome
 
 # The tests start hundreds of Python processes: each starts faster with compiled modules.
 unexport PYTHONDONTWRITEBYTECODE
@@ -31,12 +31,12 @@ lint: $(READY)
 	$(RUN) ruff check .
 	$(VENV)/bin/python scripts/notebooks.py --check
 
-# Format, lint, types and unit tests of the widgets' JavaScript. Node.js comes with the development tools.
+# Format, lint, types and unit tests of the widgets' JavaScript.
 javascript: install
 	$(VENV)/bin/python scripts/message_types.py
 	$(BIOME) check --error-on-warnings
-	$(VENV)/bin/node node_modules/typescript/bin/tsc
-	$(VENV)/bin/node --test --test-reporter=dot "tests/**/*.test.js"
+	node node_modules/typescript/bin/tsc
+	node --test --test-reporter=dot "tests/**/*.test.js"
 
 fmt: install
 	$(RUN) ruff format .
@@ -46,7 +46,7 @@ fmt: install
 
 LOCKED ?= constraints.txt
 lock: $(READY)
-	$(RUN) uv pip compile --quiet --universal --python-version 3.11 --all-extras --upgrade --no-annotate \
+	$(RUN) uv pip compile --quiet --universal --python-version 3.14 --all-extras --upgrade --no-annotate \
 		--no-emit-package mpreg-lab --custom-compile-command "make lock" pyproject.toml --output-file $(LOCKED)
 
 # Records the animation of the README, and takes the screenshots of the README and the manual.
@@ -79,7 +79,7 @@ bench: $(READY) $(if $(filter cells,$(ONLY)),$(MODEL_LIBRARIES)/installed)
 # Two cells load pretrained models from Hugging Face. Their libraries stay out of the environment of the tests.
 $(MODEL_LIBRARIES)/installed: constraints.txt | $(READY)
 	$(RUN) pip install --quiet --upgrade --target $(MODEL_LIBRARIES) --constraint constraints.txt \
-	  torch==2.13.0 transformers==5.27.1 sentence-transformers==6.3.0
+	  torch==2.16.0 transformers==5.27.1 sentence-transformers==6.4.0
 	touch $@
 
 demo: $(READY)
@@ -99,6 +99,6 @@ $(READY): pyproject.toml constraints.txt
 		$(VENV)/bin/pip install --constraint constraints.txt --editable ".[dev]"
 	touch $@
 
-$(NODE_READY): package.json package-lock.json | $(READY)
-	$(VENV)/bin/npm ci --ignore-scripts --no-audit --no-fund
+$(NODE_READY): package.json package-lock.json
+	npm ci --engine-strict --ignore-scripts --no-audit --no-fund
 	touch $@

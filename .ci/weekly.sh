@@ -1,8 +1,5 @@
 # The parts that `.ci/run all` adds. Each keeps its environment in build/.
 
-# The version is pinned like those of libraries, so that a new release cannot make a fresh clone fail.
-newest_python=3.15
-
 # The whole gate: also the weekly programs, and all pairs of the crossings.
 part_crossings() {
   make install
@@ -14,15 +11,11 @@ part_crossings() {
 part_weekly() {
   from_debian chromium fonts-dejavu-core
   make install
-  for version in 3.12 3.13 3.14; do
-    from_conda_forge "python-$version" "python=$version"
-    PATH+=":$PWD/build/python-$version/bin"
-  done
   local libraries=$PWD/build/long/site-packages
   if [[ constraints.txt -nt build/long/installed ]]; then
     .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
-      torch==2.13.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
-      uvloop cython setuptools import-ipynb transformers==5.27.1 sentence-transformers==6.3.0
+      torch==2.16.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
+      uvloop cython setuptools import-ipynb transformers==5.27.1 sentence-transformers==6.4.0
     touch build/long/installed
   fi
   PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
@@ -33,49 +26,24 @@ part_without_dev() {
   test_without_dev
 }
 
-# conda-forge's newest Python: the first tier, and the tests of code that reads or stores bytecode.
+# conda-forge's build of the Python that browser tabs have: the first tier, and the tests of code that reads or stores bytecode.
 part_conda() {
-  from_conda_forge "python-$newest_python" "python=$newest_python"
-  local venv=build/venv-$newest_python
-  make PYTHON="build/python-$newest_python/bin/python" VENV="$venv" test
+  from_conda_forge "python-3.14" "python=3.14"
+  local venv=build/venv-3.14
+  make PYTHON="build/python-3.14/bin/python" VENV="$venv" test
   "$venv/bin/pytest" -m "not (slow or weekly)" -n auto tests/cluster/{cache,copies,sending} tests/notebook/{parallel,stages} \
     tests/stored/test_{other_pythons,earlier_*}.py
 }
 
 # conda-forge's build without the GIL: the README, and the tests of what it does differently.
 part_free_threaded() {
-  from_conda_forge python-free-threaded python-freethreading=3.14
+  from_conda_forge python-free-threaded python-freethreading=3.15
   local venv=build/venv-free-threaded
   build/python-free-threaded/bin/python -m venv --clear "$venv"
   "$venv/bin/pip" install --quiet --constraint constraints.txt --editable ".[test]"
   "$venv/bin/python" -c 'import sys, mpreg_lab.cluster.local; sys.exit(sys._is_gil_enabled())'
   "$venv/bin/mpreg-lab" demo
   "$venv/bin/pytest" tests/notebook/test_free_threading.py tests/journeys/test_cells.py
-}
-
-# The lowest versions that pyproject.toml allows, as far as they have wheels for this Python. They come first on the
-# import path, and hide those of .venv.
-part_oldest() {
-  make install
-  local folder=$PWD/build/oldest uv=(.venv/bin/python -m uv pip --quiet)
-  rm -rf "$folder"
-  mkdir -p "$folder"
-  # The libraries that have adapters are only in the extra "dev".
-  grep -oE '\b(numpy|polars|pyarrow|pydantic)>=[0-9.]+' pyproject.toml |
-    "${uv[@]}" compile --no-deps --resolution lowest-direct --only-binary :all: \
-      --extra notebook --extra dask --extra examples pyproject.toml - --output-file "$folder/lowest.txt"
-  # What these libraries need keeps its version of constraints.txt, if that fits.
-  cp constraints.txt "$folder/all.txt"
-  echo "dask[dataframe]" | "${uv[@]}" compile --no-annotate --no-header "$folder/lowest.txt" - --output-file "$folder/all.txt"
-  grep -vxFf constraints.txt "$folder/all.txt" | "${uv[@]}" install --no-deps --target "$folder/site-packages" --requirement -
-  # IPython 7 adds its extensions to the import path, where this package would hide our tests from node processes.
-  rm -rf "$folder/site-packages/IPython/extensions/tests"
-  # Old libraries use what newer ones have deprecated.
-  test_with "$folder/site-packages" -W ignore::pyparsing.PyparsingDeprecationWarning -W "ignore:Deprecated in traitlets 4.1" \
-    tests/{values,view,protocol,transport,oracle/test_apply.py,client/loop/test_apply.py,engine/tracking/test_tracking.py} \
-    tests/notebook/{widgets,parallel/test_older_libraries.py} \
-    tests/cluster/{dask_pool,cache/test_file_inputs.py,memory/test_large_values.py} \
-    tests/cluster/loops/test_{one_line,joblib}.py tests/cluster/copies/test_{values,copies,caller_context}.py
 }
 
 part_windows() {

@@ -107,7 +107,7 @@ def displayed_forms(image: str, formats: Formats) -> tuple[dict[str, str], dict[
     try:
         png, _, text = b64decode(image).partition(_SEPARATOR)
         forms = msgspec.json.decode(text, type=_Forms)
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return {"image/png": image, "text/plain": "<Figure>"}, {}
     wanted = {_MEDIA_TYPES[name] for name in formats.names}
     data = {kind: form for kind, form in forms.others.items() if kind in wanted}

@@ -16,10 +16,8 @@ from queue import Empty, SimpleQueue
 from random import Random, SystemRandom
 from secrets import token_hex, token_urlsafe
 from threading import Event, Lock, RLock, Thread, current_thread, local, main_thread
-from time import process_time, sleep, thread_time, time, time_ns
+from time import monotonic, process_time, sleep, thread_time, time, time_ns
 from typing import TYPE_CHECKING, Any
-
-from mpreg_lab.system.clock import monotonic
 
 if TYPE_CHECKING:
     import asyncio

@@ -93,7 +93,7 @@ def python_api(names: Iterable[str]) -> Snapshot:
     for name in names:
         try:
             value = resolve_name(name)
-        except (ImportError, AttributeError):
+        except ImportError, AttributeError:
             continue
         snapshot |= describe(name, value)
     return snapshot

@@ -26,8 +26,7 @@ FOLDER = ROOT / "build" / "windows"
 _BASE = FOLDER / "python"
 _VENV = FOLDER / "venv"
 _PYTHON = _VENV / "Scripts" / "python.exe"
-_VERSION = "3.11"
-"""With later versions, pandas and ipykernel call `VariantToString`, which Wine 8 does not have."""
+_VERSION = "3.15"
 _FOR_QUICK = ("--editable=.[notebook]", "filelock", "hypothesis", "joblib", "pytest-asyncio", "pytest-timeout")
 _FOR_ALL = (
     "--editable=.[dask,examples,lab,test]",

@@ -20,7 +20,7 @@ jobs:
     runs-on: ubuntu-latest
     # The browser tests need Debian's Chromium. That of Ubuntu is a snap.
     container:
-      image: python:3.11-bookworm
+      image: python:3.15-bookworm
       options: --init --shm-size=1g
     timeout-minutes: ${{ github.event_name == 'schedule' && 120 || 75 }}
     strategy:
@@ -29,11 +29,14 @@ jobs:
         # Each entry is a job, with these parts of .ci/run.
         parts: >-
           ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser", "models"{0}]',
-          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda free_threaded", "oldest newest", "windows"' || '')) }}
+          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda free_threaded", "newest", "windows"' || '')) }}
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/setup-node@v4
+        with:
+          node-version: 26
       # It installs actionlint, other Pythons, and Python for Windows, which runs in Wine.
       - uses: mamba-org/setup-micromamba@v2
         with:
@@ -46,29 +49,13 @@ jobs:
           name: reports of ${{ matrix.parts }}
           path: build/reports
 
-  python:
-    runs-on: ubuntu-latest
-    timeout-minutes: 30
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.12", "3.13", "3.14", "3.15"] # The job above has 3.11.
-    steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
-        with:
-          python-version: ${{ matrix.python }}
-      - run: make test
-        env:
-          PYTEST_ADDOPTS: -p tests.support.no_skips
-
   windows:
     runs-on: windows-latest
     timeout-minutes: 60
     strategy:
       fail-fast: false
       matrix:
-        python: ["3.11", "3.14"] # The clocks of Python on Windows have changed in 3.13.
+        python: ["3.15"]
     env:
       PY_PYTHON: ${{ matrix.python }} # the version that `py` starts
     steps:
@@ -90,7 +77,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python3 -m venv .venv && .venv/bin/pip install -c constraints.txt -e . && .venv/bin/mpreg-lab demo
       - run: .venv/bin/pip install -c constraints.txt -e ".[dev]"
       - run: .venv/bin/python scripts/portable.py

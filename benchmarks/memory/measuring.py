@@ -66,7 +66,7 @@ def measure(contender: str, load: str, size: Size) -> Figures:
             figures = _observe(family, own)
             with suppress(psutil.TimeoutExpired, subprocess.TimeoutExpired):
                 worker.wait(10)
-        except (EOFError, ConnectionError):
+        except EOFError, ConnectionError:
             log.seek(0)
             raise LoadError("failed: " + log.read().strip().rpartition("\n")[2][:200]) from None
         finally:

@@ -239,7 +239,7 @@ class AsyncClient:
         earlier = len(started)
         try:
             self.start(plan, started, context, soon=True, waits=waits, listed=listed, lazy=lazy, objects=objects)
-        except (ConnectionLostError, CannotTravelError):
+        except ConnectionLostError, CannotTravelError:
             # `begin` handles both: it connects to another node, or names the argument that cannot be pickled.
             del started[earlier:]
             return False

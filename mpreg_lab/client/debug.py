@@ -95,7 +95,7 @@ class StepCall:
         """All arguments by the names of the parameters."""
         try:
             return signature_of(self.function).bind(*self.args, **self.kwargs).arguments
-        except (TypeError, ValueError):  # The function does not accept them, or has no signature.
+        except TypeError, ValueError:  # The function does not accept them, or has no signature.
             return {f"argument {i}": value for i, value in enumerate(self.args, 1)} | self.kwargs
 
     def debug(self, *, from_start: bool = False) -> None:

@@ -286,7 +286,7 @@ class _Subscription:
         while True:
             try:
                 connection = await self._look(self._member)
-            except (MpregError, OSError):
+            except MpregError, OSError:
                 # The node may have ended. Its launcher may notice this later than the end of the connection.
                 self._changed()
                 await asyncio.sleep(pause_s)

@@ -94,7 +94,7 @@ def _add(forms: Mapping[str, Any], metadata: Mapping[str, Any] | None, key: str)
         rich["metadata"] = metadata
     try:
         printed.show(Display.of(rich, text, key))
-    except (TypeError, ValueError):  # A form is not JSON.
+    except TypeError, ValueError:  # A form is not JSON.
         return False
     return True
 

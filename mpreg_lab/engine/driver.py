@@ -9,7 +9,6 @@ from contextlib import AbstractContextManager, nullcontext
 import msgspec
 
 from mpreg_lab.errors import MpregError
-from mpreg_lab.system import loops
 from mpreg_lab.types import ClockTime
 from mpreg_lab.workflow.record import FaultNote
 from mpreg_lab.workflow.scheduling.events import Abort, Cancel, Event, Execute, Tick
@@ -68,7 +67,7 @@ class Driver:
         self._live = live
         self._live_s = CALL_LIVE_S if is_call else LIVE_S
         self._loop = loop or asyncio.get_running_loop()
-        self._clock = loops.exact_clock(self._loop)
+        self._clock = self._loop.time
         self._origin_s = self._clock()
         self.began_s = ClockTime(self._origin_s if self._clock == self._loop.time else self._loop.time())
         """When the run began, on the clock of the loop."""

@@ -704,7 +704,7 @@ def file_behind(stream: Any) -> Any:
     target: Any = _REDIRECTED.get().get(stream._name)
     try:
         return None if isinstance(target, _StepStream) else target.fileno()
-    except (AttributeError, OSError):
+    except AttributeError, OSError:
         return None
 
 

@@ -43,7 +43,7 @@ _building: ContextVar[tuple[Entry, ...]] = ContextVar("mpreg_set_ups", default=(
 
 
 @overload
-def per_node(function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]:  # type: ignore[overload-overlap]  # noqa: D418
+def per_node(function: Callable[P, Generator[T]], /) -> Callable[P, T]:  # type: ignore[overload-overlap]  # noqa: D418
     """For a function that yields its value."""
 
 
@@ -94,7 +94,7 @@ def per_node(function: Callable[..., Any], /) -> Callable[..., Any]:
 
 
 @overload
-def per_thread(function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
+def per_thread(function: Callable[P, Generator[T]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
 @overload
 def per_thread(function: Callable[P, Closable], /) -> Callable[P, Closable]: ...
 @overload
@@ -127,7 +127,7 @@ class PerNode(Protocol):
     """The type of `per_node` as a method. Of a function in `staticmethod`, type checkers keep only one overload."""
 
     @overload
-    def __call__(self, function: Callable[P, Generator[T, None, None]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
+    def __call__(self, function: Callable[P, Generator[T]], /) -> Callable[P, T]: ...  # type: ignore[overload-overlap]
     @overload
     def __call__(self, function: Callable[P, AsyncIterator[T]], /) -> Callable[P, Coroutine[Any, Any, T]]: ...
     @overload

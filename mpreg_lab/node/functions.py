@@ -108,7 +108,7 @@ def describe(function: Function, name: FunctionName, resources: Iterable[Resourc
     digest = code_digest(function)
     try:
         signature = signature_of(function)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return FunctionInfo(name, tuple(sorted(resources)), None, "(...)", doc, takes_slot, digest)
     parameters = tuple(
         Parameter(

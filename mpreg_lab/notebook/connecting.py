@@ -136,7 +136,7 @@ def _tokens(url: str, file: str | None, *, asks: bool, uses_environment: bool) -
     if asks:
         try:
             return [(trimmed(getpass.getpass("Token of the cluster: ")) or None, "your input")]
-        except (NotImplementedError, EOFError):  # IPython's StdinNotImplementedError is the first.
+        except NotImplementedError, EOFError:  # IPython's StdinNotImplementedError is the first.
             raise MagicError("%mpreg connect: this front end cannot ask. Use --token-file or MPREG_TOKEN") from None
     # Only the node knows which is right: a killed one leaves its file, and the variable can be for another cluster.
     found: list[tuple[Secret | None, str]] = []

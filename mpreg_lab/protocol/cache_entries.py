@@ -19,6 +19,6 @@ def result_of(note: CacheNote, entry: Packed | None) -> Payload | None:
     try:
         about = json.loads(bytes(text))
         is_same = (about["result"], about["computed_at"]) == (note.result, note.computed_at)
-    except (ValueError, LookupError, TypeError):
+    except ValueError, LookupError, TypeError:
         return None
     return Payload.packed(head, tuple(buffers)) if is_same else None

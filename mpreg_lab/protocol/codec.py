@@ -126,7 +126,7 @@ def readable_u(frame: Frame | memoryview) -> str:
         return msgspec.msgpack.decode(_head(frame), type=_OnlyU).u
     except msgspec.ValidationError:
         return ""
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         found = _U.search(frame) if isinstance(frame, str) else None
         return found[1] if found else ""
 
@@ -140,7 +140,7 @@ def read_head(frame: bytes | memoryview, fields: type[_T]) -> _T | None:
     """Return some fields of a binary frame, whose other fields may be invalid. None if they cannot be read."""
     try:
         return msgspec.msgpack.decode(_head(frame), type=fields)
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return None
 
 
@@ -519,6 +519,6 @@ def _has_room(size_bytes: int) -> bool:
     if size_bytes > 4 * CHUNK_BYTES:
         try:
             mmap.mmap(-1, size_bytes + size_bytes // 8 + 4 * CHUNK_BYTES, access=mmap.ACCESS_COPY).close()
-        except (OSError, OverflowError):
+        except OSError, OverflowError:
             return False
     return True

@@ -5,6 +5,7 @@ In the rest of the package, a string is always a string, and references are writ
 
 from __future__ import annotations
 
+import ast
 import builtins
 import contextlib
 import dataclasses
@@ -27,7 +28,6 @@ from mpreg_lab.errors import (
     UnserialisableResultError,
     WorkflowError,
 )
-from mpreg_lab.support.parsing import literal_value
 from mpreg_lab.types import ClusterId, Frame, FunctionName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload, message_of
 from mpreg_lab.workflow.model import Ref, Step, Workflow, with_references
@@ -301,7 +301,7 @@ def raised(type_name: str, message: str) -> Exception:
     if isinstance(kind, type) and issubclass(kind, Exception) and kind is not StopIteration:
         # The text of a KeyError is the repr of its key. Some exceptions require other arguments.
         with contextlib.suppress(TypeError, ValueError, SyntaxError):
-            return kind(literal_value(message) if kind is KeyError else message)
+            return kind(ast.literal_eval(message) if kind is KeyError else message)
     return RemoteError(message, type_name=type_name)
 
 
@@ -406,7 +406,7 @@ def is_mpreg(frame: Frame) -> bool:
     """Return whether a frame is a message of MPREG other than a response: a JSON object with a `role`."""
     try:
         return msgspec.json.decode(frame, type=_Head).role is not msgspec.UNSET
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return False
 
 
@@ -432,7 +432,7 @@ def _u_of(frame: Frame) -> str | int:
     """Return the `u` of a rejected frame unchanged, so that its sender can match the reply."""
     try:
         u = msgspec.json.decode(frame, type=_Head).u
-    except (msgspec.DecodeError, ValueError, RecursionError):
+    except msgspec.DecodeError, ValueError, RecursionError:
         return _NO_U
     return u if isinstance(u, str) or type(u) is int else _NO_U
 

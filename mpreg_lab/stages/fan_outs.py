@@ -21,7 +21,6 @@ from mpreg_lab.cells.workflows.notation import Script
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Line, Source
 from mpreg_lab.errors import InvalidStepError
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import LEFT_OUT, CellLine
@@ -509,7 +508,7 @@ def _as_written(node: ast.stmt | ast.expr, source: Source) -> str:
     """Return code with the quotes of its author, unless it was rewritten, as the calls of `map` are."""
     code, written = ast.unparse(node), source.segment(node)
     with contextlib.suppress(SyntaxError):
-        if ast.unparse(parse_module(written)) == code:
+        if ast.unparse(ast.parse(written)) == code:
             return written
     return " ".join(code.split())
 

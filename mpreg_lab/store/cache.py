@@ -77,7 +77,7 @@ class CacheFolder:
                 return None
             os.utime(path, (runtime.time(), state.st_mtime))
             return self._unpacked(key, content_of(path))
-        except (OSError, StoreError):
+        except OSError, StoreError:
             return None
 
     def get(self, key: str, ttl_s: float | None) -> Payload | None:

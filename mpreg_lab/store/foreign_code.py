@@ -15,7 +15,7 @@ from mpreg_lab.errors import StoreError
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.values.unpickling import PYTHON as PYTHON
 
-from .bytecode import Origin, origin_of
+from .bytecode import is_of_this_python
 
 _MAY_HAVE_CODE = re.compile(b"CodeType")
 _NESTING = ("_load_separate", "_load_error")
@@ -66,13 +66,13 @@ def _safe(pickled: bytes, python: str | None) -> bytes:
                         break  # A library may load it, with its own unpickler.
                     changed = changed or bytearray(pickled)
                     changed[part.end - len(safe) : part.end] = safe
-            elif python is not None or (origin := origin_of(part)) is Origin.OTHER:
+            elif python is not None or not is_of_this_python(part):
                 break
-            elif origin is Origin.THIS and changed is None:
+            elif changed is None:
                 return pickled  # One Python has written all of it.
         else:
             return pickled if changed is None else bytes(changed)
-    except (ValueError, LookupError):
+    except ValueError, LookupError:
         pass  # It is damaged, so it cannot be shown to be safe.
     # A pickle with code is longer than this one, and what follows the end of a pickle is ignored.
     return bytes(Payload(_Refusal(python)).pack()[0]).ljust(len(pickled), b"\0")

@@ -77,7 +77,7 @@ def decode_log(text: str) -> LoopLog | None:
     """Return the log in a text. None: it has another format."""
     try:
         stored = msgspec.convert(json.loads(text), _Log)
-    except (ValueError, msgspec.ValidationError):
+    except ValueError, msgspec.ValidationError:
         return None
     table = StepTable.of([batch.plan for batch in stored.batches])
     batches: dict[int | None, LoggedBatch] = {}

@@ -1,4 +1,4 @@
-"""What the threads of this process are executing."""
+"""Recognises the code of cells, and pauses the garbage collector."""
 
 from __future__ import annotations
 
@@ -6,32 +6,12 @@ import gc
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from types import CodeType, FrameType
+from types import CodeType
 
 
 def is_top_level(code: CodeType) -> bool:
-    """Whether some code is that of a module or a cell. IPython 7, as on Colab, has another name for a cell."""
-    return code.co_name == "<module>" or code.co_name.startswith("<cell line")
-
-
-def current_frames() -> dict[int, FrameType]:
-    """Same as `sys._current_frames`. In Python 3.11, a garbage collection within that can freeze the process."""
-    with without_collections():
-        # No variable holds the result: it contains this frame, and that cycle would keep all stacks alive.
-        return _with_callers(sys._current_frames())  # noqa: TID251  # CPython's issue 106883
-
-
-def _with_callers(frames: dict[int, FrameType]) -> dict[int, FrameType]:
-    """Create the objects for the callers of these frames, which Python otherwise does when `f_back` is first read.
-
-    In Python 3.11, that allocation can start a garbage collection, during which the other thread can leave the frame.
-    The process then crashes.
-    """
-    frame: FrameType | None
-    for frame in frames.values():
-        while frame is not None:
-            frame = frame.f_back
-    return frames
+    """Whether some code is that of a module or a cell."""
+    return code.co_name == "<module>"
 
 
 @contextmanager

@@ -148,7 +148,7 @@ class LoopThread:
         try:
             start()
             return self.wait(started[0])
-        except (KeyboardInterrupt, WrongThreadError, ClusterStoppedError):
+        except KeyboardInterrupt, WrongThreadError, ClusterStoppedError:
             if started:
                 started[0].cancel()
             else:

@@ -8,13 +8,11 @@ from typing import Any, cast
 
 def current_filters() -> list[Any]:
     """Return the list of filters that holds for this thread or task. It is not a copy."""
-    read = getattr(warnings, "_get_filters", None)  # since Python 3.14
-    return cast("list[Any]", warnings.filters if read is None else read())
+    return cast("list[Any]", vars(warnings)["_get_filters"]())
 
 
 def current_log() -> object:
     """Return the list of an open `catch_warnings(record=True)`. Without one, the result is no list."""
-    read = getattr(warnings, "_get_context", None)
-    if read is not None and (log := read().log) is not None:
+    if (log := vars(warnings)["_get_context"]().log) is not None:
         return log
     return getattr(getattr(warnings, "_showwarnmsg_impl", None), "__self__", None)

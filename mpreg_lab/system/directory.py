@@ -37,7 +37,7 @@ def _reader() -> Callable[[], bytes | None] | None:
         import ctypes
 
         getcwd = ctypes.PyDLL(None).getcwd  # Unlike `CDLL`, it keeps the GIL, so threads can share the buffer.
-    except (ImportError, OSError, AttributeError):  # Python was built without it, or is linked statically.
+    except ImportError, OSError, AttributeError:  # Python was built without it, or is linked statically.
         return None
     if not getattr(sys, "_is_gil_enabled", lambda: True)():
         return None

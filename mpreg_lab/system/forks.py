@@ -283,7 +283,7 @@ else:
         """Return how long this process has waited for a processor. 0: the system does not say."""
         try:
             return int(Path("/proc/self/schedstat").read_bytes().split()[1]) / 1e9
-        except (OSError, IndexError, ValueError):
+        except OSError, IndexError, ValueError:
             return 0.0
 
     def _is_readable(pipe: int, timeout_s: float) -> bool:

@@ -6,70 +6,19 @@ import asyncio
 import signal
 import sys
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from typing import Any, TypeVar
-
-from mpreg_lab import runtime
-
-from . import clock
 
 T = TypeVar("T")
 
 _WAKE_S = 0.2
 
 
-class _WindowsLoop(asyncio.SelectorEventLoop):
-    """The default loop of Windows cannot watch sockets, and its clock can be too coarse for the durations of steps."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self._clock_resolution = clock.RESOLUTION_S  # Timers are called this much too early.
-
-    def time(self) -> float:
-        return clock.monotonic()
-
-
-if sys.platform == "win32":
-    StandardLoop = asyncio.ProactorEventLoop
-else:
-
-    class StandardLoop(asyncio.SelectorEventLoop):
-        """Python's own loop, which also works under another policy, such as that of uvloop."""
-
-        async def _make_subprocess_transport(self, *args: Any, **kwargs: Any) -> Any:
-            # Up to Python 3.13, the loop asks the policy for a watcher of child processes, and uvloop has none.
-            with suppress(NotImplementedError):
-                return await super()._make_subprocess_transport(*args, **kwargs)  # type: ignore[misc]  # private
-            connected = self.create_future()
-            transport = vars(asyncio.unix_events)["_UnixSubprocessTransport"](self, *args, waiter=connected, **kwargs)
-            process = transport.get_extra_info("subprocess")
-
-            def watch() -> None:
-                code = process.wait()
-                with suppress(RuntimeError):  # The loop was closed.
-                    self.call_soon_threadsafe(transport._process_exited, code)
-
-            try:
-                await connected
-            except BaseException:
-                transport.close()
-                raise
-            finally:
-                runtime.Thread(target=watch, name="mpreg-child", daemon=True).start()
-            return transport
-
-
 def new_loop() -> asyncio.AbstractEventLoop:
-    """Return a loop that can watch sockets, and whose time is that of `clock.monotonic`.
+    """Return a loop that can watch sockets, which the default one of Windows cannot.
 
     It does not follow the policy: uvloop has a coarse clock, and bypasses the socket that limits handshakes.
     """
-    return _WindowsLoop() if sys.platform == "win32" else StandardLoop()
-
-
-def exact_clock(loop: asyncio.AbstractEventLoop) -> Callable[[], float]:
-    """Return the clock of any loop, or an exact one with another origin if that of the loop is coarse."""
-    return clock.monotonic if clock.IS_COARSE and type(loop).time is asyncio.BaseEventLoop.time else loop.time
+    return asyncio.SelectorEventLoop()
 
 
 def run(coroutine: Coroutine[Any, Any, T]) -> T:

@@ -85,7 +85,7 @@ def _quota(group: Path) -> float:
     try:
         quota_us, period_us = map(int, words)
         return quota_us / period_us
-    except (ValueError, ZeroDivisionError):  # "max", or no such files
+    except ValueError, ZeroDivisionError:  # "max", or no such files
         return 0.0
 
 
@@ -99,7 +99,7 @@ def queued_s() -> float:
             return int(_read_whole(file).split()[1]) / 1e9
         finally:
             os.close(file)
-    except (OSError, IndexError, ValueError):
+    except OSError, IndexError, ValueError:
         return 0.0
 
 
@@ -191,7 +191,7 @@ class PeakMemory:
             try:
                 os.write(clear, b"5")  # Resets the maximum size to the current one.
                 self._size_bytes = int(_read_whole(size).split()[1]) * mmap.PAGESIZE
-            except (OSError, IndexError, ValueError):  # A sandbox can offer the files, but refuse or empty them.
+            except OSError, IndexError, ValueError:  # A sandbox can offer the files, but refuse or empty them.
                 self._size_bytes = None
             self._faults = _page_faults()
 

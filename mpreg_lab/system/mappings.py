@@ -1,4 +1,4 @@
-"""Map files into memory. `mmap.mmap` would keep each file open before Python 3.13, and macOS allows 256 open files."""
+"""Map files into memory. No mapping keeps its file open, because macOS allows only 256 open files."""
 
 from __future__ import annotations
 

@@ -79,7 +79,7 @@ def _from_psutil(pid: int) -> Activity | None:
         process = psutil.Process(pid)
         with process.oneshot():
             status, started_s, used = process.status(), process.create_time(), process.cpu_times()
-    except (psutil.Error, OSError):
+    except psutil.Error, OSError:
         return None
     if status in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
         return None

@@ -6,6 +6,7 @@ import asyncio
 import gc
 import logging
 import socket
+import sys
 import threading
 import traceback
 from collections import deque
@@ -14,7 +15,6 @@ from contextlib import suppress
 from types import FrameType, FunctionType, ModuleType
 from typing import Any
 
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.values.inspection.libraries import module_of
 
 Ends = frozenset[str]
@@ -32,7 +32,7 @@ def connections_of(fixtures: Iterable[object]) -> set[Ends]:
 
 def serves_one_of(thread: threading.Thread, connections: set[Ends]) -> bool:
     """Return whether a thread of `socketserver`, as in `ThreadingHTTPServer`, serves one of some connections."""
-    frame = current_frames().get(thread.ident or 0)
+    frame = sys._current_frames().get(thread.ident or 0)
     frames = [] if frame is None else [each for each, _ in traceback.walk_stack(frame)]
     requests = [each.f_locals.get("request") for each in frames if each.f_globals.get("__name__") == "socketserver"]
     return not connections.isdisjoint(_ends_of(requests))

@@ -19,7 +19,6 @@ from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, running_clusters
 from mpreg_lab.cluster.templates import discard_template
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.system.processes import open_sockets
 from mpreg_lab.values.inspection.libraries import is_library
 
@@ -166,7 +165,7 @@ def _told(task: asyncio.Task[Any]) -> str:
 
 def _is_of_library(thread: threading.Thread) -> bool:
     """Whether a thread belongs to a library or a pool, and is in no code of the user. Tests cannot end these."""
-    frame = current_frames().get(thread.ident or 0)
+    frame = sys._current_frames().get(thread.ident or 0)
     if frame is None:  # It has ended, or native code has started it.
         return True
     packages = {str(each.f_globals.get("__name__")).partition(".")[0] for each, _ in traceback.walk_stack(frame)}
@@ -184,7 +183,7 @@ def _told_thread(thread: threading.Thread) -> str:
 
 def _where(thread: threading.Thread) -> str:
     """Return the innermost frame outside the standard library, if there is one."""
-    frame = innermost = current_frames().get(thread.ident or 0)
+    frame = innermost = sys._current_frames().get(thread.ident or 0)
     while frame is not None and frame.f_code.co_filename.startswith((_LIBRARY, "<")):
         frame = frame.f_back
     frame = frame or innermost

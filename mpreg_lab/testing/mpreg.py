@@ -157,7 +157,7 @@ class MPREGClientAPI(ServerClient):
 def _told_as_mpreg_does() -> Iterator[None]:
     try:
         yield
-    except (ConnectError, RunTimeoutError):
+    except ConnectError, RunTimeoutError:
         raise
     except Exception as error:  # Any exception of a user's function.
         kind = CommandNotFoundException if isinstance(error, RoutingError) else MPREGException

@@ -105,7 +105,7 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
         item.obj = watch.watching(test, owned)
     try:
         return (yield)
-    except (KeyboardInterrupt, pytest.exit.Exception):
+    except KeyboardInterrupt, pytest.exit.Exception:
         # Interrupted tests have no time to clean up, so leaks are not reported.
         del item.stash[_watch]
         raise

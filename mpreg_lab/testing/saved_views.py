@@ -16,7 +16,6 @@ from functools import cache
 from html import unescape
 from typing import Any
 
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.view.formats.style import MARK
 
 _COUNTS = re.compile(
@@ -201,7 +200,7 @@ def _expressions_of_loops(source: str) -> set[str]:
     """Return the expressions in the loops of a cell as the names of stages have them: `1e-3` is `0.001`."""
     try:
         with warnings.catch_warnings(action="ignore"):  # The kernel has reported invalid escapes.
-            tree = parse_module(_MAGIC.sub(r"\1pass", source))
+            tree = ast.parse(_MAGIC.sub(r"\1pass", source))
     except SyntaxError:  # A cell in another language.
         return set()
     parts = {part for loop in ast.walk(tree) if isinstance(loop, _LOOPS) for part in ast.walk(loop)}

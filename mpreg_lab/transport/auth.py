@@ -188,7 +188,7 @@ class HandshakeLimitingSocket(socket.socket):
         while len(self._waiting) < MAX_WAITING:
             try:
                 connection, address = super().accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError:
                 break  # The process has no free file descriptors. Some become free when handshakes end.
@@ -318,7 +318,7 @@ def token_for(url: str) -> Secret | None:
             with files.open_to_read(path) as file:
                 kept = msgspec.json.decode(file.readall(), type=_Kept)
             written_ns = path.stat().st_mtime_ns
-        except (OSError, msgspec.MsgspecError):
+        except OSError, msgspec.MsgspecError:
             # The file was removed because its cluster ended, or it belongs to another program.
             continue
         if wanted in kept.urls:

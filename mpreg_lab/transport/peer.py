@@ -286,7 +286,7 @@ class Peer:
                 self._memory_expiry = self._loop.call_later(_KEEP_MEMORY_S, self._release_memories)
             else:
                 self._release_memories()
-        except (MpregError, OSError):
+        except MpregError, OSError:
             self._shares_memory = False
             self._release_memories()
 

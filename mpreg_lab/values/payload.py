@@ -295,7 +295,7 @@ class Payload:
                 moved = MovedValue([head], buffers, None if moved is None else moved.kept, write, written)
         except NoRoomError:
             raise
-        except (Exception, SystemExit):  # noqa: BLE001 - pickling runs code of the value's class
+        except Exception, SystemExit:  # noqa: BLE001 - pickling runs code of the value's class
             return False
         moved.packed_bytes, moved.on_load = packed_bytes or moved.packed_bytes, on_load
         # In this order, because other threads read them in the opposite one.

@@ -58,7 +58,7 @@ def parameters_of_calls(
     """Return the arguments that differ between calls of a function, given the values of each argument."""
     try:
         names = [] if function is None else list(signature_of(function).parameters)
-    except (ValueError, TypeError):  # some built-in functions
+    except ValueError, TypeError:  # some built-in functions
         names = []
     columns = dict(keywords)
     for name, values in zip(names, positional, strict=False):
@@ -72,7 +72,7 @@ def arguments_of(
     """Return the arguments of a call as numbers and short texts, as `parameters_of` does for a fan-out."""
     try:
         arguments = signature_of(function).bind(*args, **kwargs).arguments
-    except (TypeError, ValueError):  # Some built-in functions have no signature.
+    except TypeError, ValueError:  # Some built-in functions have no signature.
         arguments = dict(kwargs)
     columns = parameters_of({name: [value] for name, value in arguments.items()})
     return {name: column[0] for name, column in columns.items()}

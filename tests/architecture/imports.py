@@ -10,8 +10,6 @@ from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
 
-from mpreg_lab.support.parsing import parse_module
-
 PACKAGE = "mpreg_lab"
 
 LEVELS = {
@@ -397,7 +395,7 @@ def imports(module: Module, tree: Tree) -> Iterator[Import]:
 @cache
 def _nodes(text: str, path: str) -> list[tuple[ast.AST, bool]]:
     """Return the nodes that may be imports, each with whether it is in an `if TYPE_CHECKING` block."""
-    whole = parse_module(text, str(path))
+    whole = ast.parse(text, str(path))
     for_types = {id(node) for block in ast.walk(whole) if _is_for_types(block) for node in ast.walk(block)}
     kinds = (ast.Import, ast.ImportFrom, ast.Call)
     return [(node, id(node) in for_types) for node in ast.walk(whole) if isinstance(node, kinds)]

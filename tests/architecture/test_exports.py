@@ -11,7 +11,6 @@ from typing import TypeGuard
 
 import pytest
 
-from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import Module, read_tree, tree_of
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -19,7 +18,7 @@ ROOT = Path(__file__).parents[2] / "mpreg_lab"
 
 def complaints(module: Module) -> Iterator[str]:
     """Yield the problems with the exports of a module, as "file:line: problem"."""
-    tree = parse_module(module.text, str(module.path))
+    tree = ast.parse(module.text, str(module.path))
     exported = _exports(tree)
     if not ast.get_docstring(tree):
         yield f"{module.path}:1: does not say what it is"

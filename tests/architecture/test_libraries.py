@@ -8,7 +8,6 @@ import pytest
 
 from mpreg_lab.libraries.calls import CallShape, Certainty, change_by_method, change_of_first_argument
 from mpreg_lab.libraries.catalog import LIBRARIES
-from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import read_tree
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -132,7 +131,7 @@ def listed_libraries(text: str) -> set[str]:
     found: set[str] = set()
     if len(set(re.findall(r'["|(](\w+)', text)).intersection(PACKAGES)) < 2:  # To parse all modules takes seconds.
         return found
-    for node in ast.walk(parse_module(text)):
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Tuple | ast.List | ast.Set):
             texts = [str(each.value) for each in node.elts if isinstance(each, ast.Constant)]
             names = {each.partition(".")[0] for each in texts}
@@ -155,7 +154,7 @@ def is_mutating(name: str) -> bool:
 def listed_mutators(text: str) -> set[str]:
     """Return the mutating names of each list that has several: of texts, of cases, or of choices in a pattern."""
     found = set()
-    for node in ast.walk(parse_module(text)):
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Tuple | ast.List | ast.Set | ast.MatchOr):
             names = [str(each.value) for each in ast.walk(node) if isinstance(each, ast.Constant)]
         elif isinstance(node, ast.Constant) and isinstance(node.value, str):
@@ -172,7 +171,7 @@ def listed_mutators(text: str) -> set[str]:
 def mentions(text: str) -> set[str]:
     """Return the names of libraries in code, each with the attribute that follows it. Prose does not count."""
     found = set()
-    for node in ast.walk(parse_module(text)):
+    for node in ast.walk(ast.parse(text)):
         if isinstance(node, ast.Constant) and isinstance(node.value, str):
             found.add(node.value.replace("\\.", "."))
         elif isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):

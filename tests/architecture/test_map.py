@@ -5,7 +5,6 @@ import re
 from pathlib import Path
 
 from mpreg_lab.engine.calling.watches import TABLE
-from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
 
@@ -103,7 +102,7 @@ def test_modules_that_the_code_names_as_text_exist():
 def defined(path: Path) -> set[str]:
     """Return the constants, classes, fields and methods of a module, such as "Client" and "Client.submit"."""
     found = set()
-    for node in parse_module(path.read_text(encoding="utf-8")).body:
+    for node in ast.parse(path.read_text(encoding="utf-8")).body:
         if isinstance(node, ast.ClassDef):
             methods = (inner.name for inner in node.body if isinstance(inner, ast.FunctionDef | ast.AsyncFunctionDef))
             found |= {node.name, *(f"{node.name}.{method}" for method in methods)}

@@ -11,7 +11,6 @@ from types import SimpleNamespace
 import pytest
 
 from mpreg_lab import runtime
-from mpreg_lab.support.parsing import parse_module
 from tests.architecture.imports import Module, read_tree, tree_of
 
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
@@ -21,7 +20,7 @@ BOUND = {"runtime.Event", "runtime.SimpleQueue", "runtime.Thread", "runtime.loca
 
 def created_on_import(module: Module) -> Iterator[str]:
     """Yield the objects of the default runtime that a module creates on import, as "file:line: object"."""
-    for statement in parse_module(module.text).body:
+    for statement in ast.parse(module.text).body:
         if isinstance(statement, ast.Assign | ast.AnnAssign):
             for node in ast.walk(statement):
                 if isinstance(node, ast.Call) and ast.unparse(node.func) in BOUND:

@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import mpreg_lab
-from mpreg_lab.support.parsing import parse_module
 
 _NAMESPACE = re.compile(r"sys\.modules|vars\([^()]*(\([^()]*\))?\)|globals\(\)|[\w.]+\.(__dict__|__globals__|user_ns)")
 _VIEW = re.compile(r"\.(items|keys|values)\(\)$")
@@ -26,9 +25,7 @@ def iterated(tree: ast.AST) -> Iterator[ast.expr]:
 
 
 def unsafe_in(text: str) -> list[int]:
-    return [
-        each.lineno for each in iterated(parse_module(text)) if _NAMESPACE.fullmatch(_VIEW.sub("", ast.unparse(each)))
-    ]
+    return [each.lineno for each in iterated(ast.parse(text)) if _NAMESPACE.fullmatch(_VIEW.sub("", ast.unparse(each)))]
 
 
 def test_no_module_iterates_over_a_namespace_without_copying_it() -> None:

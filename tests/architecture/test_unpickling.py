@@ -8,8 +8,6 @@ from pathlib import Path
 
 import pytest
 
-from mpreg_lab.support.parsing import parse_module
-
 ROOT = Path(__file__).parents[2] / "mpreg_lab"
 UNPICKLERS = {"load", "loads", "Unpickler", "_Unpickler", "_loads", "_load", "read_pickle"}
 LIBRARIES = {
@@ -47,7 +45,7 @@ def test_there_is_exactly_one_module_that_unpickles():
     found = [
         f"{path.relative_to(ROOT)}: {path.read_text(encoding='utf-8').splitlines()[line - 1].strip().partition('(')[0]}"
         for path in sorted(ROOT.rglob("*.py"))
-        for line in unpickling(parse_module(path.read_text(encoding="utf-8")))
+        for line in unpickling(ast.parse(path.read_text(encoding="utf-8")))
     ]
     assert sorted(found) == [
         # It runs in Dask's workers, which lack this package and unpickle each task.
@@ -72,4 +70,4 @@ def test_there_is_exactly_one_module_that_unpickles():
     ],
 )
 def test_other_ways_to_unpickle_are_detected(code):
-    assert len(list(unpickling(parse_module(code)))) == 1
+    assert len(list(unpickling(ast.parse(code)))) == 1

@@ -10,7 +10,6 @@ pytestmark = pytest.mark.weekly
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
-NODE = Path(sys.executable).with_name("node")
 PLATFORM = ["--python-platform", "wasm32-pyemscripten_2026_0", "--python-version", "3.14"]
 
 
@@ -23,7 +22,7 @@ def libraries(tmp_path: Path) -> Path:
 
 
 def test_a_cluster_works_in_a_browser_tab(libraries: Path):
-    command = [str(NODE), "--experimental-wasm-jspi", "run.mjs", "cluster.py", str(ROOT), str(libraries)]
+    command = ["node", "run.mjs", "cluster.py", str(ROOT), str(libraries)]
 
     ran = subprocess.run(command, cwd=HERE, capture_output=True, text=True, timeout=200, check=False)
 

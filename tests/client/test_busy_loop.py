@@ -3,6 +3,7 @@
 import asyncio
 import gc
 import signal
+import sys
 import threading
 import time
 import traceback
@@ -15,7 +16,6 @@ import pytest
 from mpreg_lab import AsyncClient, LocalCluster, RunStatus, Step, Workflow, load_test
 from mpreg_lab.client.session import Session
 from mpreg_lab.cluster import local
-from mpreg_lab.support.frames import current_frames
 from tests.support.waiting import until
 
 MARK = Workflow([Step("a", "mark")])
@@ -73,7 +73,9 @@ async def test_a_cancelled_task_starts_no_rerun(cluster, marks):
 
 
 def is_waiting(thread):
-    return any(frame.f_code is Future.result.__code__ for frame, _ in traceback.walk_stack(current_frames()[thread]))
+    return any(
+        frame.f_code is Future.result.__code__ for frame, _ in traceback.walk_stack(sys._current_frames()[thread])
+    )
 
 
 def interrupt_soon(function, *args, **kwargs):

@@ -31,7 +31,7 @@ def pyright(folder):
     # An editable installation may use an import hook, which only Python follows.
     settings = {"typeCheckingMode": "strict", "enableTypeIgnoreComments": False, "extraPaths": [str(ROOT)]}
     (folder / "pyrightconfig.json").write_text(json.dumps(settings))
-    node = Path(sys.executable).with_name("node")
+    node = "node"
     command = [node, ROOT / "node_modules/pyright/index.js", "--outputjson", "--pythonpath", sys.executable]
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, check=False)
     assert done.returncode == 1, done.stdout + done.stderr

@@ -4,6 +4,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import signal
+import sys
 import threading
 import time
 import weakref
@@ -30,7 +31,6 @@ from mpreg_lab.errors import (
     WrongThreadError,
 )
 from mpreg_lab.node.entry.client_runs import ClientRuns
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.workflow.model import Group, Ref, Step, Workflow
 from mpreg_lab.workflow.record import StepStatus
 from tests.cluster.ledger import Hanging
@@ -712,7 +712,7 @@ def test_waiting_with_a_timeout_does_not_end_the_run(shared):
 
 def waits(thread: threading.Thread) -> bool:
     """Whether the thread is blocked in `threading`."""
-    frame = current_frames().get(thread.ident or 0)
+    frame = sys._current_frames().get(thread.ident or 0)
     return frame is not None and (frame.f_code.co_name, frame.f_globals["__name__"]) == ("wait", "threading")
 
 

@@ -7,6 +7,7 @@ a comment, as in `run["b"]  # 6`, the value is checked. A cell with the comment 
 
 from __future__ import annotations
 
+import ast
 import contextlib
 import io
 import re
@@ -17,8 +18,6 @@ from typing import Any, NamedTuple
 
 import matplotlib
 from IPython.core.interactiveshell import InteractiveShell
-
-from mpreg_lab.support.parsing import parse_module
 
 ROOT = Path(__file__).parents[2]
 PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
@@ -89,7 +88,7 @@ def _run(shell: InteractiveShell, block: Block) -> None:
 
 def _statements(text: str) -> Iterator[str]:
     lines = text.splitlines()
-    for statement in parse_module(text).body:
+    for statement in ast.parse(text).body:
         first = min([statement.lineno, *(node.lineno for node in getattr(statement, "decorator_list", ()))])
         yield "\n".join(lines[first - 1 : statement.end_lineno])
 

@@ -1,5 +1,7 @@
 """The analysers ask one judge. Where their answers differ, their thresholds do."""
 
+import ast
+
 import numpy as np
 import pandas as pd
 
@@ -9,7 +11,6 @@ from mpreg_lab.cells.reading.objects import Existing, reach
 from mpreg_lab.cells.reading.passed_names import SEED, NotebookReader
 from mpreg_lab.cells.reading.purity import changed_by
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, AccessReader
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.bytecode import written_by
 
 NAMESPACE = {"np": np, "x": np.zeros(3), "b": np.ones(3), "df": pd.DataFrame({"n": [1]})}
@@ -17,11 +18,11 @@ NAMESPACE = {"np": np, "x": np.zeros(3), "b": np.ones(3), "df": pd.DataFrame({"n
 
 def changing(line: str) -> str:
     """Return the analysers for which a line changes `x`."""
-    (statement,) = parse_module(line).body
-    module = parse_module(f"def function():\n    {line}")
+    (statement,) = ast.parse(line).body
+    module = ast.parse(f"def function():\n    {line}")
     reader = Reader(Existing(NAMESPACE), ())
     effects = reader.read(statement, is_shown=False)
-    names = NotebookReader().read(parse_module(f"{line}\npass"))
+    names = NotebookReader().read(ast.parse(f"{line}\npass"))
     defined = {}
     exec(compile(module, "<cell>", "exec"), defined)
     answers = {
@@ -36,12 +37,12 @@ def changing(line: str) -> str:
 
 def drawing(line: str) -> str:
     """Return the analysers for which a line draws from a global generator."""
-    (statement,) = parse_module(line).body
+    (statement,) = ast.parse(line).body
     accesses = AccessReader(NAMESPACE, NAMESPACE, [statement]).of(statement)
     answers = {
         "effects": Act.DRAWS in Reader(Existing(NAMESPACE), ()).read(statement, is_shown=False).acts,
         "accesses": not accesses.reads.isdisjoint(GENERATORS),
-        "names": SEED in NotebookReader().read(parse_module(line)).reads,
+        "names": SEED in NotebookReader().read(ast.parse(line)).reads,
     }
     return " ".join(analyser for analyser, draws in answers.items() if draws)
 

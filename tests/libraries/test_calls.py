@@ -7,14 +7,13 @@ import numpy as np
 from mpreg_lab.libraries import calls, catalog
 from mpreg_lab.libraries.calls import CallShape, Certainty
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
-from mpreg_lab.support.parsing import parse_module
 
 MODULES = {"np": "numpy", "sklearn": "sklearn", "torch": "torch", "random": "random", "shutil": "shutil"}
 
 
 def shape(line: str) -> CallShape:
     """Return the shape of the call in a statement. Only the names in MODULES are modules."""
-    (statement,) = parse_module(line).body
+    (statement,) = ast.parse(line).body
     call = statement.value
     first, dot, rest = ast.unparse(call.func).partition(".")
     name = (rest or first).rpartition(".")[2]

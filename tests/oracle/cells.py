@@ -304,7 +304,7 @@ class _Writer:
                 with contextlib.redirect_stdout(io.StringIO()):
                     for each in (*self._done, code):
                         exec(each, variables)
-            except (AssertionError, IndexError, NameError, ValueError):
+            except AssertionError, IndexError, NameError, ValueError:
                 continue
             self._done.append(code)
             self.variables = variables

@@ -24,7 +24,6 @@ from typing import NamedTuple
 from IPython.utils.capture import capture_output
 from matplotlib import pyplot
 
-from mpreg_lab.support.parsing import parse_module
 from tests.oracle.kernel import Notebook
 
 LIBRARIES = (
@@ -126,7 +125,7 @@ def _as_cells(docstring: str) -> tuple[str, str]:
     """Return the imports and the other lines. Each value that an example shows gets a variable."""
     imports, lines = [], []
     for example in doctest.DocTestParser().get_examples(docstring):
-        for node in parse_module(example.source).body:
+        for node in ast.parse(example.source).body:
             line = ast.unparse(node)
             if isinstance(node, ast.Import | ast.ImportFrom):
                 imports.append(line)

@@ -5,8 +5,6 @@ from __future__ import annotations
 import ast
 import re
 
-from mpreg_lab.support.parsing import parse_module
-
 _LOSS = re.compile(
     r"(?:a copy of|has changed|assigns) '(\w+).*(?:cannot see that change|cannot rely on that|do not see)"
 )
@@ -17,8 +15,8 @@ _EFFECTS = {"print": "printed", "open": "files", "save": "files", "write": "file
 def excused(said: str, setup: str, cell: str) -> set[str]:
     """Return the variables that may differ after these messages, and "printed", "files", "value" or "error"."""
     affected = {*_LOSS.findall(said), *(["random"] if _UNSEEDED.search(said) else [])}
-    last = parse_module(cell).body[-1]
-    flows = [*_flows(parse_module(setup).body, set()), *_flows(parse_module(cell).body, set())]
+    last = ast.parse(cell).body[-1]
+    flows = [*_flows(ast.parse(setup).body, set()), *_flows(ast.parse(cell).body, set())]
     flows += [(_words(last), {"value"})] if isinstance(last, ast.Expr) else []
     while more := {name for read, written in flows if read & affected for name in written} - affected:
         affected |= more

@@ -1,11 +1,11 @@
 """Moves a drawn cell into a function or a method, which the cell then calls."""
 
+import ast
 import random
 import re
 import textwrap
 
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.support.parsing import parse_module
 
 _ATTRIBUTES = ("out", "other", "table", "total", "best", "last", "level", "grid", "weights", "model", "rng", "records")
 _CLASS = """
@@ -32,7 +32,7 @@ def in_function(text: str, existing: set[str], dice: random.Random, *, is_method
         text = re.sub(rf"(?<![\w.']){name}\b(?!=)", f"self.{name}", text)
     if dice.random() < 0.3:
         text = text.replace("break", "return i")
-    assigned = bound_by(parse_module(text))
+    assigned = bound_by(ast.parse(text))
     parameters = ", ".join(name for name in used if name in assigned or dice.random() < 0.5)
     kept = "".join(f"\n  try: globals()[{name!r}] = {name}\n  except NameError: pass" for name in sorted(assigned))
     body = f"try:\n{textwrap.indent(text, '  ')}\nfinally:{kept}"

@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
-from mpreg_lab.support.parsing import parse_module
 from tests.notebook.parallel.comparing import Notebook, open_notebook
 from tests.oracle.excuses import excused
 from tests.oracle.functions import in_function
@@ -137,7 +136,7 @@ def branching():
             return
 """
 
-_SET_UP_STATEMENTS = [(ast.unparse(node), bound_by(node)) for node in parse_module(SETUP).body]
+_SET_UP_STATEMENTS = [(ast.unparse(node), bound_by(node)) for node in ast.parse(SETUP).body]
 
 _HEADERS = (
     *["for i in range({n}):"] * 6,
@@ -350,7 +349,7 @@ def generate(seed: int, *, is_workflow: bool = False) -> DrawnCell:
         "np.random.seed(1)\n" if "draw" in text or "np.random" in text or "seeding" in text else ""
     )
     if seed % 5 in (1, 3) and not is_workflow:
-        text = in_function(text, bound_by(parse_module(setup)), drawing.random, is_method=seed % 5 == 3)
+        text = in_function(text, bound_by(ast.parse(setup)), drawing.random, is_method=seed % 5 == 3)
     setup = f"if True:{textwrap.indent(setup, '  ')}"  # IPython compiles each statement of a cell on its own.
     after = "\nfollowing = np.random.rand()" if "seed(1)" in setup else ""
     if is_workflow:

@@ -204,6 +204,6 @@ def _parameter(cell, is_slow, is_repeat):
 def _expect_failure(check, loop):
     try:
         check(loop)
-    except (Exception, pytest.fail.Exception):  # noqa: BLE001  # A broken promise can raise anything.
+    except Exception, pytest.fail.Exception:  # noqa: BLE001  # A broken promise can raise anything.
         return
     pytest.fail(f"the promise holds for {' '.join(loop.cell)}: take this cell out of tests/promises/failing.py")

@@ -16,7 +16,7 @@ import pytest
 from mpreg_lab import LocalCluster, Ref, Run, Step, Store, Workflow
 from mpreg_lab.errors import DebugError, MpregError, RemoteError, StoreError
 from mpreg_lab.store import cache, writer
-from mpreg_lab.store.bytecode import Origin, origin_of
+from mpreg_lab.store.bytecode import is_of_this_python
 from mpreg_lab.store.foreign_code import without_foreign_code
 from mpreg_lab.values.payload import Payload
 from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, copy_of_store, runs_of
@@ -138,21 +138,4 @@ def test_code_of_this_python_is_never_refused():
     for module in (argparse, asyncio.tasks, dataclasses, inspect):
         for code in codes_in(compile(Path(module.__file__).read_bytes(), module.__name__, "exec")):
             _, arguments = cloudpickle.Pickler.dispatch_table[types.CodeType](code)
-            assert origin_of(arguments) is not Origin.OTHER, code
-
-
-SIMILAR = {
-    "while x: x -= 1\nreturn x": ("3.11", 1, 2, "97007c0072077c0064017a1700007d007c00b0077c005300"),
-    "while x is None: x = x\nreturn x": ("3.11", 1, 1, "97007c0080047c007d007c00ae047c005300"),
-    "if x: y = 1\nreturn y": ("3.11", 2, 1, "97007c00720264017d017c015300"),
-    "return +x": ("3.12", 1, 1, "97007c00ad055300"),
-    "return (x, x, x, x, x, x, *x)": ("3.12", 1, 6, "97007c007c007c007c007c007c0067067c00a201ad065300"),
-}
-"""Functions of one argument whose instructions exist in both 3.11 and 3.12, but differ in their meaning: the Python,
-the number of variables, the size of the stack, and the bytecode."""
-
-
-def test_bytecode_that_only_looks_like_that_of_this_python_is_refused():
-    for source, (python, variables, depth, code) in SIMILAR.items():
-        arguments = (1, 0, 0, variables, depth, 3, bytes.fromhex(code), *[()] * 8, b"", (), ())
-        assert (origin_of(arguments) is Origin.OTHER) == (python != PYTHON), source
+            assert is_of_this_python(arguments), code

@@ -16,7 +16,7 @@ _NEEDED = ("cloudpickle", "msgspec", "psutil", "threadpoolctl", "websockets", "x
 def installed_pythons() -> dict[int, str]:
     """Return the paths of the installed versions of Python 3 that the package supports, including those of pyenv."""
     places = [*map(str, Path.home().glob(".pyenv/versions/*/bin")), os.environ["PATH"]]
-    command = [*UV, "python", "list", "--only-installed", "--output-format", "json", ">=3.11"]
+    command = [*UV, "python", "list", "--only-installed", "--output-format", "json", ">=3.14"]
     inside = os.environ | {"PATH": os.pathsep.join(places)}
     found = json.loads(subprocess.run(command, env=inside, capture_output=True, check=True).stdout)
     # Those in PATH come last, because pyenv has commands there that fail.

@@ -9,7 +9,6 @@ from pathlib import Path
 
 import mpreg_lab
 from mpreg_lab import LocalCluster
-from mpreg_lab.support.parsing import parse_module
 from tests.thresholds import override
 from tests.thresholds.drawing import DRAWN, REASONS, TABLE, draw, needed
 
@@ -54,7 +53,7 @@ def read_at_import(node):
 
 def constants_in(source):
     """Return the numeric constants of a module, and the names that anything else reads when it is imported."""
-    tree = parse_module(source)
+    tree = ast.parse(source)
     imported = [alias.name for each in tree.body if isinstance(each, ast.ImportFrom) for alias in each.names]
     known = {name for name in imported if name.isupper()}
     constants = {}

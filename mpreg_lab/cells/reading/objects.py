@@ -22,7 +22,6 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.libraries.calls import Certainty, change_by_method
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.system.installed import is_installed
 from mpreg_lab.values.comparing.object_parts import parts_of
 from mpreg_lab.values.comparing.sharing import is_drawing, occurrences_in
@@ -576,7 +575,7 @@ def _definition_at(code: CodeType, line: int) -> Definition | None:
         lines = linecache.getlines(code.co_filename)[line - 1 :]
         # `getsource` resolves the paths of all modules, which takes 0.2 s with large libraries. Archives need it.
         text = "".join(inspect.getblock(lines)) if lines else inspect.getsource(code)
-        tree = parse_module(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")
+        tree = ast.parse(f"if 1:\n{text}" if text[0].isspace() else text, "<function>")
     except Exception:  # noqa: BLE001  # The file is missing or was edited, or a lambda is a part of a longer statement.
         return None
     found = [node for node in ast.walk(tree) if isinstance(node, Definition)]

@@ -12,7 +12,6 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from mpreg_lab.libraries import catalog, conventions
-from mpreg_lab.support.parsing import parse_module
 
 from .library_calls import Act, LibraryCall
 from .objects import Value
@@ -31,7 +30,7 @@ def files_named_in(path: str) -> list[str]:
             return []
         with Path(path).open("rb") as file:
             return files_in([file.read(_MOST_BYTES).decode(errors="replace")])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 
@@ -39,21 +38,21 @@ def has_independent_runs(path: str) -> bool:
     """Whether a script is known to read nothing that it writes. False if it is missing or cannot be read."""
     try:
         return Path(path).is_file() and _is_independent(Path(path).read_text("utf-8"))
-    except (OSError, SyntaxError, ValueError, RecursionError):
+    except OSError, SyntaxError, ValueError, RecursionError:
         return False
 
 
 @functools.lru_cache(16)
 def _is_independent(source: str) -> bool:
     with warnings.catch_warnings(action="ignore"):  # The script reports its invalid escapes when it runs.
-        module = parse_module(source)
+        module = ast.parse(source)
     if not all(map(_is_harmless_import, ast.walk(module))):
         return False
     reader = _ScriptReader()
     # As in `commands[name]()`, a script can reach its functions in ways that are not followed.
     called = {ast.unparse(node.func) for node in ast.walk(module) if isinstance(node, ast.Call)}
     others = [node.name for node in module.body if isinstance(node, ast.FunctionDef) and node.name not in called]
-    for statement in [*module.body, *(parse_module(f"{name}()").body[0] for name in others)]:
+    for statement in [*module.body, *(ast.parse(f"{name}()").body[0] for name in others)]:
         facts = reader.survey(statement)
         effects = facts.effects
         if facts.side_effects.keys() - {FILES} or effects.accesses or Act.REMOVES_FILE in effects.acts:

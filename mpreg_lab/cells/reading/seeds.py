@@ -15,7 +15,7 @@ from types import FunctionType
 
 from mpreg_lab.libraries import conventions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, seeded_by_name
-from mpreg_lab.support.parsing import parse_expression, parse_module
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 
 from .effects import Reader
@@ -55,8 +55,8 @@ def _calls(cell: str, *, is_workflow: bool = False, is_imported: bool = False) -
     if cell.startswith("%%mpreg"):  # IPython has not transformed it. Its options, such as `| seed(1)`, seed nothing.
         return _calls(cell.partition("\n")[2], is_workflow=True)
     try:
-        todo: list[ast.AST] = [parse_module(cell, "<history>")]
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        todo: list[ast.AST] = [ast.parse(cell, "<history>")]
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         # The text of a cell magic can have magics itself.
         return _apparent_calls(cell).union(*map(_calls_of_script, _RUN.findall(cell)))
     found: set[tuple[str, bool]] = set()

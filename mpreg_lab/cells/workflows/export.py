@@ -21,7 +21,7 @@ import msgspec
 
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.errors import WorkflowError
-from mpreg_lab.support.parsing import parse_expression, parse_module
+from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import (
     EACH,
@@ -250,8 +250,8 @@ def with_needs_first(text: str, known: Collection[str] = ()) -> str:
         known: The names that have a value before the first line.
     """
     try:
-        statements = parse_module(text).body
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        statements = ast.parse(text).body
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return text
     counts = Counter(name for each in statements for name in assigned_names(each))
     lines = [each for each in statements if isinstance(each, ast.Assign | ast.Expr)]

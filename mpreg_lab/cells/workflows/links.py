@@ -378,7 +378,7 @@ class Links:
         """Put the old cells of a table into its new version. Return False if any has changed or moved."""
         try:
             self._values[name], different = self._with_equal_originals(self._values[name], path, steps, cells)
-        except (LookupError, TypeError, AttributeError):  # It has fewer rows or columns.
+        except LookupError, TypeError, AttributeError:  # It has fewer rows or columns.
             return False
         return not different
 
@@ -424,7 +424,7 @@ def _existing_parts(value: Any, path: Path, steps: Sequence[Step]) -> tuple[list
     """Return those of some steps that a container in a value has, and its parts there."""
     try:
         return list(steps), parts_at(part_at(value, path), steps)
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         if len(steps) == 1:
             return [], []
     first = _existing_parts(value, path, steps[: len(steps) // 2])

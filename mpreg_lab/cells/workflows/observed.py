@@ -157,7 +157,7 @@ class Observed:
         while rest and type(given) in (list, tuple, dict) and id(given) not in self.uses.addresses:
             try:
                 given, rest = given[rest[0][1]], rest[1:]
-            except (LookupError, TypeError):
+            except LookupError, TypeError:
                 return []
         given = self.whole(step, given)
         if type(given) is Ref:

@@ -16,7 +16,6 @@ from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.scopes import Definition, assigned_names, free_names, root_of
 from mpreg_lab.cells.reading.trees import Comprehension, at, copied_tree, has_only_names
 from mpreg_lab.libraries import catalog, conventions
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of, look_up
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
@@ -213,7 +212,7 @@ def _tree(source: Source, *, has_magics: bool) -> ast.Module:
     lines = list(source.lines)
     while True:
         try:
-            return source.tree() if lines == source.lines else parse_module("\n".join(lines), FILENAME)
+            return source.tree() if lines == source.lines else ast.parse("\n".join(lines), FILENAME)
         except SyntaxError as error:
             number = min(error.lineno or 1, len(lines)) - 1
             if not has_magics or not (found := _MAGIC.fullmatch(lines[number])):

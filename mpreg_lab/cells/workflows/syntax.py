@@ -21,7 +21,6 @@ from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.cells.typed import dedented, look_alike
 from mpreg_lab.errors import NotationError
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
@@ -105,7 +104,7 @@ class Source:
                 raise self.error_at(line, found.start(), found.end(), message)
         if len(self.lines) > MAX_STEPS + 2:  # Fewer cannot be too many, with a magic and the results to return.
             self._check_length()
-        return self.replacements.apply(parse_module(self.text, FILENAME))
+        return self.replacements.apply(ast.parse(self.text, FILENAME))
 
     def _check_length(self) -> None:
         """Refuse too many statements before they are parsed. Their syntax tree needs kilobytes for each."""

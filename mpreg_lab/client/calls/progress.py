@@ -214,7 +214,7 @@ def _place() -> Literal["notebook", "terminal", "nowhere"]:
         return "notebook"
     try:
         return "terminal" if runtime.loop is None and sys.stderr.isatty() else "nowhere"
-    except (AttributeError, ValueError):  # It is None, closed, or not a real stream.
+    except AttributeError, ValueError:  # It is None, closed, or not a real stream.
         return "nowhere"
 
 

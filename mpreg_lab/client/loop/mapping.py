@@ -73,7 +73,7 @@ class MapResults(Iterator[Result]):
     def __init__(self, mapping: MapLoop) -> None:
         self._loop = mapping
         self._arrived: list[Result] = mapping.arrived
-        self._results: Generator[Result, None, None] = mapping.results()
+        self._results: Generator[Result] = mapping.results()
 
     def __repr__(self) -> str:
         progress = self._loop.progress
@@ -230,7 +230,7 @@ class MapLoop:
             for text in self._cookies.warnings:
                 warn_caller(text, RuntimeWarning, is_doubt=False)
 
-    def results(self) -> Generator[Any, None, None]:
+    def results(self) -> Generator[Any]:
         """Yield the results in order, and print the output of their calls. At the end, cancel the remaining calls."""
         pending, reader = self._pending, self._reader
         runs, notes = self._adder.fan_out.runs, self._adder.notes

@@ -233,7 +233,7 @@ def _changed_at(path: str) -> float | None:
     """Return when a file was last written, or moved to its place. None: it is no file."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     if not S_ISREG(status.st_mode):
         return None

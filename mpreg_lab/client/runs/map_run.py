@@ -167,7 +167,7 @@ class _ResultsByName(dict[StepName, Payload]):
         return iter(names)
 
     def get(self, name: StepName, default: Any = None, /) -> Any:
-        return self[name] if name in self else default  # noqa: SIM401  # this is `get`
+        return self[name] if name in self else default  # this is `get`
 
     def pop(self, name: StepName, default: Any = None, /) -> Any:
         return dict.pop(self, name, self._briefs.pop(self._keys.get(name, -1), default))

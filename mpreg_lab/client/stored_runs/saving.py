@@ -446,7 +446,7 @@ class _UnsavedRun:
         except TimeoutError:
             self._reachable = False
             _logger.warning("the node of step %r does not answer, so not all results of its run are saved", name)
-        except (MpregError, concurrent.futures.CancelledError):
+        except MpregError, concurrent.futures.CancelledError:
             pass  # It was lost with its node, or the cluster was stopped. Its step runs again if it is needed.
         return None
 
@@ -459,7 +459,7 @@ def _packed(key: int, payload: Payload) -> Iterator[tuple[int, Packed]]:
             # Encode a new payload. The original would keep the encoded bytes in memory.
             with packing_for("file"):
                 packed = Payload(payload.value()).pack()
-    except (CannotTravelError, UnserialisableResultError):
+    except CannotTravelError, UnserialisableResultError:
         return
     yield key, packed
 

@@ -154,7 +154,7 @@ def _stated_version(name: str, _installed: str) -> str:
     command = sys.executable, "-c", _PRINTS_VERSION, name, *map(str, sys.path)
     try:
         done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, timeout=_IMPORT_S, check=True)
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""
     return done.stdout.decode(errors="replace").rstrip().rpartition("\n")[2]
 

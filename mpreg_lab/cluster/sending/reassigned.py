@@ -15,8 +15,7 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.support.frames import current_frames, is_top_level
-from mpreg_lab.support.parsing import parse_module
+from mpreg_lab.support.frames import is_top_level
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.parts import Part, Parts
 from mpreg_lab.values.inspection.bytecode import mentions, written_by
@@ -147,7 +146,9 @@ def _running_line() -> int:
     """Return the line of the cell that is running. If it has ended, that is beyond all lines."""
     variables = _variables()
     is_main = runtime.current_thread() is runtime.main_thread()
-    frame: FrameType | None = sys._getframe() if is_main else current_frames().get(runtime.main_thread().ident or 0)
+    frame: FrameType | None = (
+        sys._getframe() if is_main else sys._current_frames().get(runtime.main_thread().ident or 0)
+    )
     while frame is not None:
         if frame.f_globals is variables and is_top_level(frame.f_code):
             return frame.f_lineno or 0
@@ -163,8 +164,8 @@ def _stores_in(cell: str, *, has_steps: bool = False) -> tuple[_Store, ...]:
         has_steps: Whether its calls run on nodes.
     """
     try:
-        todo: list[ast.AST] = [parse_module(cell, "<history>")]
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+        todo: list[ast.AST] = [ast.parse(cell, "<history>")]
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return ()
     found: list[_Store] = []
     for node in todo:

@@ -181,7 +181,7 @@ def _is_deleted(place: Place) -> bool:
         return False
     try:
         place.value()
-    except (AttributeError, KeyError):
+    except AttributeError, KeyError:
         return True
     return False
 

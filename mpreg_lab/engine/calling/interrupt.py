@@ -7,11 +7,11 @@ from __future__ import annotations
 
 import ctypes
 import re
+import sys
 from collections.abc import Callable
 from typing import Any, TypeVar
 
 from mpreg_lab import runtime
-from mpreg_lab.support.frames import current_frames
 
 _Result = TypeVar("_Result")
 
@@ -84,7 +84,7 @@ _ONLY_CALL = ("_call_sent_function", "call_on_loop")
 
 def _is_in_user_code(thread: int) -> bool:
     """Whether none of the functions that a thread executes is one that must not be interrupted."""
-    frame = current_frames().get(thread)
+    frame = sys._current_frames().get(thread)
     while frame is not None and frame.f_code is not interruptible_on.__code__:
         if _NEVER_INTERRUPTED.fullmatch(frame.f_code.co_filename) and frame.f_code.co_name not in _ONLY_CALL:
             return False

@@ -11,7 +11,6 @@ from types import FunctionType
 from typing import Any, NamedTuple
 
 from mpreg_lab.support.global_generators import POLARS
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.library_names import library_names
 from mpreg_lab.values.comparing.parts import Parts
@@ -112,9 +111,9 @@ def _search(function: Any) -> Use:
 
 def _seeds_on_import(module: Any) -> bool:
     try:
-        tree = parse_module(inspect.getsource(module))
+        tree = ast.parse(inspect.getsource(module))
         called = [_value_of(call.func, module) for call in _calls_on_import(tree)]
-    except (OSError, TypeError, SyntaxError, ValueError, RecursionError):  # It has no source that can be read.
+    except OSError, TypeError, SyntaxError, ValueError, RecursionError:  # It has no source that can be read.
         return False
     seeder = getattr(sys.modules[POLARS], _SEEDER, None)
     functions = {each for each in called if type(each) is FunctionType}

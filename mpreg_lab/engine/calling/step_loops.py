@@ -7,10 +7,9 @@ from collections.abc import Callable
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.system.loops import StandardLoop
 
 
-class _LazyLoop(StandardLoop):
+class _LazyLoop(asyncio.EventLoop):
     """An event loop that is set up on first use. Each has three file descriptors, and few steps need one."""
 
     _is_set_up = False

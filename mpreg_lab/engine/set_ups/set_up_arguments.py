@@ -66,7 +66,7 @@ def _by_name(function: Callable[..., Any], args: tuple[Any, ...], kwargs: Mappin
     try:
         signature = signature_of(function)
         given = signature.bind(*args, **kwargs).arguments
-    except (TypeError, ValueError):  # The signature is unknown, or the set-up will raise this error.
+    except TypeError, ValueError:  # The signature is unknown, or the set-up will raise this error.
         return args, tuple(sorted(kwargs.items()))
     found = []
     for name, value in given.items():

@@ -21,7 +21,6 @@ from pathlib import PurePath
 from types import CodeType, ModuleType
 from typing import Any
 
-from mpreg_lab.support.parsing import literal_value, parse_module
 from mpreg_lab.system.installed import is_installed
 
 _LITERALS = (bool, int, float, list, tuple, dict, set)
@@ -130,7 +129,7 @@ class Assignments:
         """Set the variables that a module imports in the modules that they come from."""
         texts = self.texts[spec.name]
         assigned = _assigned_in(source)
-        for statement in _imports_in(parse_module(source)):
+        for statement in _imports_in(ast.parse(source)):
             try:
                 origin = importlib.util.resolve_name("." * statement.level + (statement.module or ""), spec.parent)
             except ImportError:  # The statement raises it, if it is executed.
@@ -243,7 +242,7 @@ def value_of(name: str, text: str, default: object = None) -> object:
         example = default.isoformat()
     elif default is None or kind in _LITERALS:
         with suppress(*_NO_LITERAL):
-            value = literal_value(text)
+            value = ast.literal_eval(text)
             if default is None or type(value) is kind or {kind, type(value)} == {int, float}:
                 return value
             if {kind, type(value)} == {list, tuple}:
@@ -305,7 +304,7 @@ def _imports_in(node: ast.AST) -> Iterator[ast.ImportFrom]:
 
 def _may_export(source: str, name: str) -> bool:
     """Whether `import *` takes a variable from a module that has it. False if only running the module would tell."""
-    tree = parse_module(source)
+    tree = ast.parse(source)
     if not any(isinstance(node, ast.Name) and node.id == "__all__" for node in ast.walk(tree)):
         return not name.startswith("_")
     for statement in tree.body:

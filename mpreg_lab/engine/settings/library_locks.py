@@ -11,7 +11,6 @@ import sys
 from typing import Any
 
 from mpreg_lab import runtime
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.support.private_names import uses_private
 
 _OF_LOOPS = "asyncio_"
@@ -53,7 +52,7 @@ def acquire(bootstrap: Any, module: str) -> Any:
 def _becomes_free(lock: Any) -> bool:
     """Wait while the owner of a lock works. False: it waits too, perhaps for this thread, as with `to_thread`."""
     while (owner := lock.owner) not in (None, runtime.current_thread().ident):
-        frame = current_frames().get(owner)
+        frame = sys._current_frames().get(owner)
         if frame is None or frame.f_code.co_name == "acquire":
             return False
         if str(frame.f_globals.get("__name__")).partition(".")[0] in _WAITING_PACKAGES:

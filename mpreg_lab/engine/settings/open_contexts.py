@@ -10,7 +10,6 @@ A node cannot get that state. The `with` statements around the running lines of 
 from __future__ import annotations
 
 import ast
-import dis
 import gc
 import inspect
 import linecache
@@ -20,11 +19,9 @@ from collections import deque
 from collections.abc import Iterator, Mapping
 from contextvars import ContextVar
 from functools import lru_cache
-from itertools import pairwise
 from types import BuiltinFunctionType, CodeType, FrameType, FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.inspection.library_users import library_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
@@ -147,8 +144,8 @@ def _blocks_in(node: ast.AST) -> Iterator[ast.stmt | ast.ExceptHandler]:
 @lru_cache(8)
 def _tree_of(source: str) -> ast.AST | None:
     try:
-        return parse_module(source) if "with" in source else None
-    except (SyntaxError, ValueError, RecursionError):  # The file has changed since.
+        return ast.parse(source) if "with" in source else None
+    except SyntaxError, ValueError, RecursionError:  # The file has changed since.
         return None
 
 
@@ -186,21 +183,7 @@ def _value_of(node: ast.expr, frame: FrameType) -> Any:
     is_function = code.co_flags & inspect.CO_OPTIMIZED
     if not is_function or node.id not in (*code.co_varnames, *code.co_cellvars, *code.co_freevars):
         return frame.f_globals.get(node.id, _ABSENT)
-    if sys.version_info < (3, 13) and _calls_locals(code):
-        return _ABSENT  # The function may hold that dict, and reading `f_locals` changes it.
-    variables = frame.f_locals
-    value = variables.get(node.id, _ABSENT)
-    if type(variables) is dict and frame.f_trace is None:
-        variables.clear()  # Before Python 3.13, it is a snapshot that would keep the values alive.
-    return value
-
-
-def _calls_locals(code: CodeType) -> bool:
-    """Whether a function calls `locals()`, or `vars()` without an argument."""
-    return any(
-        name.opname == "LOAD_GLOBAL" and name.argval in ("locals", "vars") and "CALL" in following.opname
-        for name, following in pairwise(dis.get_instructions(code))
-    )
+    return frame.f_locals.get(node.id, _ABSENT)
 
 
 def _is_held_by(library: str, value: object) -> bool:

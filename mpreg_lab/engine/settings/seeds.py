@@ -21,7 +21,6 @@ from typing import Any, NamedTuple
 from mpreg_lab import runtime
 from mpreg_lab.engine.program import program
 from mpreg_lab.step_context import Lend, current_step, give_seed, lend_while_waiting, next_inner_loop
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.support.patches import after_import
 from mpreg_lab.support.user_warnings import user_line
@@ -285,7 +284,7 @@ class Turn:
 
     def warn_if_stuck(self) -> None:
         """Warn if this step, which has the turn, does not move. Called by those that wait."""
-        frame = current_frames().get(getattr(self._thread, "ident", None) or 0)
+        frame = sys._current_frames().get(getattr(self._thread, "ident", None) or 0)
         if frame is None:
             return
         place = id(frame), frame.f_lasti

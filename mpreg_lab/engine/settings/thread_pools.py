@@ -144,7 +144,7 @@ def limit_new_pool(numba: Any, ask: Callable[[], int | None]) -> None:
 def _has_started(numba: Any) -> bool:
     try:
         numba.threading_layer()
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         return False
     return True
 

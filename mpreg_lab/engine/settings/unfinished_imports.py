@@ -14,7 +14,6 @@ from importlib.machinery import ModuleSpec
 from types import FrameType, FunctionType, ModuleType
 
 from mpreg_lab import runtime
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.values.copies.differences import unwrapped
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -140,7 +139,7 @@ class _ForOtherThreads:
 def _served_by_this_thread() -> Iterator[ModuleType]:
     """Yield the unfinished imports of other threads that have handed their code to this one, and may wait for it."""
     own = runtime.current_thread().ident
-    stacks = [[*_being_executed(frame)] for thread, frame in current_frames().items() if thread != own]
+    stacks = [[*_being_executed(frame)] for thread, frame in sys._current_frames().items() if thread != own]
     for modules in stacks:
         names = {module.__name__ for module in modules if not is_library(module.__name__)}
         if names and not names.isdisjoint(_modules_in_use()):

@@ -141,7 +141,7 @@ def _digest(path: str, start: int, end: int) -> str:
 def _size_of(path: str) -> int:
     try:
         return files.status(path).st_size
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0
 
 

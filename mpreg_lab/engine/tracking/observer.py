@@ -24,7 +24,7 @@ def version_of(path: str) -> Version:
     """Return something that changes with a file. None: there is no file."""
     try:
         status = os.stat(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return None if stat.S_ISDIR(status.st_mode) else (status.st_mtime_ns, status.st_size)
 

@@ -98,7 +98,7 @@ def status_of(path: str) -> os.stat_result | None:
     """Return the status of a path, or None if it leads to nothing."""
     try:
         return files.status(path)
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
 
 

@@ -268,7 +268,7 @@ class Cache:
         try:
             async with asyncio.timeout(self.answer_s):
                 return await self._peers.ask(node, message)
-        except (MpregError, TimeoutError):
+        except MpregError, TimeoutError:
             return None
 
     def _on_loop(self, asking: Coroutine[Any, Any, T]) -> T | None:

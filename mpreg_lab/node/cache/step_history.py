@@ -74,7 +74,7 @@ class StepHistory:
         found = None if self._folder is None else self._folder.read(name, None)
         try:
             return self._lines.get(name) if found is None else msgspec.convert(json.loads(bytes(found[0])), Line)
-        except (ValueError, msgspec.ValidationError):  # The file is damaged.
+        except ValueError, msgspec.ValidationError:  # The file is damaged.
             return None
 
     def keep(self, workflow: str, line: StepName, run: Line) -> None:
@@ -96,7 +96,7 @@ class StepHistory:
             return (
                 self._numbers.get(key, {}) if found is None else msgspec.convert(json.loads(bytes(found[0])), Numbers)
             )
-        except (ValueError, msgspec.ValidationError):  # The file is damaged.
+        except ValueError, msgspec.ValidationError:  # The file is damaged.
             return {}
 
     def keep_numbers(self, key: str, numbers: Numbers) -> None:

@@ -122,7 +122,7 @@ class PermitKeeper:
                     return await self._await_end(permit.node, permit.run, key) and was_reached
             except TimeoutError:  # The question or its answer may have been lost.
                 patience_s = min(_LONGEST_PATIENCE_S, 2 * patience_s)
-            except (OSError, MpregError):
+            except OSError, MpregError:
                 was_reached = False
                 await asyncio.sleep(5 * _LOOK_S)
 

@@ -293,7 +293,7 @@ class CachedCall:
         head, (*buffers, text) = packed
         try:
             about = About.decoded(text)
-        except (ValueError, msgspec.ValidationError):
+        except ValueError, msgspec.ValidationError:
             return None
         if changes := file_changes(about.files) or self._rewritten_files(about):
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}

@@ -299,7 +299,7 @@ class Caller:
             if thread not in by_thread:
                 is_cached = call.caching is not None
                 by_thread[thread] = SentFunction(payload, is_shared=self.shares(call), is_cached=is_cached)
-        except (KeyError, MpregError):
+        except KeyError, MpregError:
             return None
         return by_thread[thread]
 

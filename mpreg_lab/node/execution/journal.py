@@ -164,7 +164,7 @@ class Crash:
             try:
                 record = journal[start : journal.index(marker, end) + _MARKER_BYTES]
                 _, _, key, ran_s, checksum, value, printed, _ = msgspec.msgpack.decode(record)
-            except (ValueError, msgspec.DecodeError):
+            except ValueError, msgspec.DecodeError:
                 continue  # The process has ended while it was written.
             if key not in keys and ran_s != _CLASSES:
                 continue

@@ -131,7 +131,7 @@ class ModuleCopies:
             try:
                 if items is not None and value != items:
                     return True
-            except (TypeError, ValueError):  # A step has added a value that cannot be compared, such as an array.
+            except TypeError, ValueError:  # A step has added a value that cannot be compared, such as an array.
                 return True
         return False
 
@@ -268,7 +268,7 @@ def _assign_at(place: Place, value: Any) -> bool:
                 delattr(place.owner(), extra)
         else:
             setattr(place.owner(), name, value)
-    except (AttributeError, TypeError):
+    except AttributeError, TypeError:
         return False
     return True
 
@@ -292,7 +292,7 @@ def _is_alias(place: Place, value: Any) -> bool:
 def _imports(module: str) -> bool:
     try:
         found = importlib.import_module(module)
-    except (Exception, SystemExit):  # noqa: BLE001 - runs code of the user; the module is then sent as code
+    except Exception, SystemExit:  # noqa: BLE001 - runs code of the user; the module is then sent as code
         stand_in_for(module)
         always_as_code(module)  # Other nodes may not have received what its name leads to here.
         return False

@@ -13,6 +13,7 @@ import mmap
 import os
 import re
 import struct
+import sys
 import traceback
 from collections.abc import Callable, Iterable, Iterator
 from typing import Any
@@ -20,7 +21,6 @@ from typing import Any
 from mpreg_lab import runtime
 from mpreg_lab.engine.calling.stacks import Place, is_ours
 from mpreg_lab.engine.settings.caller_context import awaited_in
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.processes import offer_dumps, request_dump
 from mpreg_lab.types import RunId
@@ -60,7 +60,7 @@ def running_stacks(jobs: Iterable[Job]) -> Iterator[tuple[RunId, int, list[Place
 
 
 def _jobs_on_threads() -> Iterator[tuple[object, list[Place]]]:
-    for innermost in current_frames().values():
+    for innermost in sys._current_frames().values():
         places: list[Place] = []
         for frame, number in traceback.walk_stack(innermost):
             place = frame.f_code.co_filename, number or 0, frame.f_code.co_name

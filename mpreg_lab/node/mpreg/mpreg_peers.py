@@ -347,7 +347,7 @@ class MpregPeers:
         while tries < TRIES:
             try:
                 connection = await known.address.connect(OPEN_TIMEOUT_S)
-            except (MpregError, OSError, ValueError):
+            except MpregError, OSError, ValueError:
                 tries += 1
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)

@@ -358,7 +358,7 @@ class MpregServer:
                 await self.request(ECHO, (1,), {})
         except UnknownFunctionError:
             return False
-        except (MpregError, TimeoutError):
+        except MpregError, TimeoutError:
             pass
         return True
 
@@ -566,7 +566,7 @@ class MpregServers:
                 # An available server that does not reply is busy. Only a refused connection shows that it has ended.
                 async with asyncio.timeout(None if server.available.is_set() else ANSWER_S):
                     monitor = await self._reach(server)
-            except (MpregError, TimeoutError):
+            except MpregError, TimeoutError:
                 self.lose(server)
                 tries += 1
                 await asyncio.sleep(pause_s)
@@ -611,7 +611,7 @@ class MpregServers:
             try:
                 async with asyncio.timeout(_DIRECT_S if is_guess else None):
                     monitor = await _open(server.address, on_catalog)
-            except (MpregError, TimeoutError):
+            except MpregError, TimeoutError:
                 if server.forwarded is False:
                     raise
             else:
@@ -657,7 +657,7 @@ async def _is_busy(server: MpregServer) -> bool:
         return isinstance(error.__cause__, UnansweredError)
     try:
         await asyncio.wait_for(connection.check(server.status.cluster_id), ANSWER_S)
-    except (ConnectionLostError, TimeoutError):
+    except ConnectionLostError, TimeoutError:
         return True
     finally:
         connection.abort()

@@ -52,7 +52,7 @@ def peek(session: Any, frames: Any) -> tuple[str, object]:
         message = session.deserialize(parts, content=False, copy=False)
         kind = str(message["header"]["msg_type"])
         return kind, session.unpack(message["content"]) if kind == "comm_msg" else None
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         return "", None
 
 

@@ -294,10 +294,7 @@ def _make_reentrant(loop: asyncio.AbstractEventLoop) -> None:
     import nest_asyncio2
     from tornado import concurrent
 
-    places: list[object] = [asyncio, asyncio.events, asyncio.futures, asyncio.tasks, concurrent]
-    if sys.version_info < (3, 14):
-        places.append(type(asyncio.get_event_loop_policy()))
-    with _unchanged(*places):
+    with _unchanged(asyncio, asyncio.events, asyncio.futures, asyncio.tasks, concurrent):
         kind = type(loop)
         loop.__class__ = type(kind.__name__, (kind,), {})
         nest_asyncio2.apply(loop)

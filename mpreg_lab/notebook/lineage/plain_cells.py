@@ -11,7 +11,6 @@ from collections.abc import Hashable, Mapping
 from IPython.core.inputtransformer2 import TransformerManager
 
 from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames, Write
-from mpreg_lab.support.parsing import parse_module
 
 from .cell_log import LoggedCell
 from .executions import Execution
@@ -34,15 +33,15 @@ def names_in(text: str, reader: NotebookReader, *, assigns: bool = True) -> Pass
             warnings.simplefilter("ignore")  # The cell itself has shown them.
             tree = _parse(text)
         return reader.read(tree, assigns=assigns)
-    except (SyntaxError, ValueError, RuntimeError, MemoryError):
+    except SyntaxError, ValueError, RuntimeError, MemoryError:
         return PassedNames()
 
 
 def _parse(text: str) -> ast.Module:
     try:
-        return parse_module(text)
+        return ast.parse(text)
     except SyntaxError:
-        return parse_module(TransformerManager().transform_cell(text))  # type: ignore[no-untyped-call]
+        return ast.parse(TransformerManager().transform_cell(text))  # type: ignore[no-untyped-call]
 
 
 def correct(names: PassedNames, logged: LoggedCell) -> bool:

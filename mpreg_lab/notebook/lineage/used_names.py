@@ -23,7 +23,6 @@ from typing import Any
 from IPython.core.inputtransformer2 import TransformerManager
 
 from mpreg_lab.cells.reading.scopes import assigned_names, free_names, outer_names
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection import texts
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library, module_of
@@ -66,8 +65,8 @@ def used_by_cell(text: str, variables: Mapping[str, Any]) -> UsedNames:
         with warnings.catch_warnings():
             warnings.simplefilter("ignore")  # The cell itself shows them.
             python = TransformerManager().transform_cell(_AROUND_PYTHON.sub("", body))  # type: ignore[no-untyped-call]
-            reader.read(parse_module(python).body, set())
-    except (SyntaxError, ValueError, RuntimeError, MemoryError):
+            reader.read(ast.parse(python).body, set())
+    except SyntaxError, ValueError, RuntimeError, MemoryError:
         pass
     return reader.found
 

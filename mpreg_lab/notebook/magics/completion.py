@@ -136,7 +136,7 @@ def _soon(ask: Callable[[], Iterable[T]]) -> tuple[T, ...]:
     def listen() -> None:
         try:
             said.extend(ask())
-        except (MpregError, ConnectionError):
+        except MpregError, ConnectionError:
             pass
 
     asking = threading.Thread(target=listen, name="mpreg-hints", daemon=True)

@@ -25,7 +25,6 @@ from mpreg_lab.notebook.parallel.magic import PARALLEL, run_as_magic
 from mpreg_lab.notebook.workflow.magic import run_cell
 from mpreg_lab.notebook.workflow.options import WorkflowOptions
 from mpreg_lab.notebook.workflow.reading import WorkflowCell
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
@@ -89,7 +88,7 @@ class FunctionsCell(NamedTuple):
         source = "\n" * (1 + len(cell) - len(cell.lstrip("\n"))) + text
         filename = shell.compile.cache(source, shell.execution_count, raw_code=source)
         try:
-            tree = parse_module(source, filename)
+            tree = ast.parse(source, filename)
             code = compile(tree, filename, "exec")
         except SyntaxError as error:
             place = f"line {error.lineno}:" if error.lineno else ""
@@ -219,7 +218,7 @@ def _ends_with_semicolon(text: str) -> bool:
         return False
     try:
         tokens = list(tokenize.generate_tokens(io.StringIO(text).readline))
-    except (tokenize.TokenError, SyntaxError):  # The line of a command is not Python.
+    except tokenize.TokenError, SyntaxError:  # The line of a command is not Python.
         return text.rstrip().endswith(";")
     code = [token.string for token in tokens if token.type != tokenize.COMMENT and token.string.strip()]
     return code[-1:] == [";"]

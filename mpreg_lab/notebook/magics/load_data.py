@@ -15,7 +15,6 @@ from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import identifier
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
-from mpreg_lab.support import parsing
 from mpreg_lab.view.formats.style import duration
 from mpreg_lab.workflow.model import Ref, Step
 from mpreg_lab.workflow.steps.containers import find
@@ -173,7 +172,7 @@ def arguments_with(variables: Collection[str], built: BuiltWorkflow) -> list[Arg
     """
     read = built.read
     try:
-        statements = parsing.parse_module(read.cell.text).body
+        statements = ast.parse(read.cell.text).body
     except SyntaxError:
         return None
     runs = {name for name in read.mentioned.read if isinstance(read.cell.variables.get(name), Run)}

@@ -8,7 +8,6 @@ from collections.abc import Collection, Iterator, Mapping
 from numbers import Number
 
 from mpreg_lab.notebook.workflow.building import BuiltWorkflow
-from mpreg_lab.support import parsing
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.view.formats.style import line, listed
 
@@ -39,7 +38,7 @@ def about_values(built: BuiltWorkflow, varied: Collection[str]) -> Iterator[str]
             ". To include such a call in each request, give it a line of its own"
         )
     try:
-        statements = parsing.parse_module(read.cell.text).body
+        statements = ast.parse(read.cell.text).body
     except SyntaxError:
         return
     here = {(part.lineno, part.id) for call in nested for part in ast.walk(call.node) if isinstance(part, ast.Name)}

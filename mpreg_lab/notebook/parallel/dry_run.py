@@ -25,7 +25,6 @@ from mpreg_lab.parallel_loops.runtime.preparing.preparation import why_in_order
 from mpreg_lab.parallel_loops.runtime.reporting import messages
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import logged_lines
 from mpreg_lab.parallel_loops.scope import Scope
-from mpreg_lab.support.parsing import parse_module
 
 _LEGEND = "before and after: in order, in the notebook.\nwork: in parallel, if the loop is slow and passes its checks."
 _WIDEST = 50
@@ -33,7 +32,7 @@ _WIDEST = 50
 
 def describe(source: str, filename: str, globals_: dict[str, Any], options: CellOptions) -> str:
     """Return the report on a cell, whose magics IPython has translated. Its text must be in `linecache`."""
-    statements = parse_module(source, filename).body
+    statements = ast.parse(source, filename).body
     if not (loops := loops_in(statements)):
         return "The cell has no loop outside of functions. Loops in functions are examined only when the cell runs."
     report = []

@@ -20,7 +20,6 @@ from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.cells.reading.trees import Comprehension
 from mpreg_lab.cells.workflows.brief_code import is_brief
 from mpreg_lab.parallel_loops.analysis.rewriting import METHODS
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.statements import Statement
@@ -143,7 +142,7 @@ def _timed_code(node: ast.stmt) -> ast.stmt:
     match getattr(node, "value", None):
         case ast.Call(ast.Attribute(_, "run_line_magic"), [ast.Constant("time"), ast.Constant(str(code))]):
             with suppress(SyntaxError, ValueError):
-                (timed,) = parse_module(code.strip()).body
+                (timed,) = ast.parse(code.strip()).body
                 if isinstance(node, ast.Assign) and isinstance(timed, ast.Expr):
                     return ast.copy_location(ast.Assign(node.targets, timed.value), node)
                 return timed
@@ -165,7 +164,7 @@ def _code_reader(nodes: Sequence[ast.stmt], source: str) -> _CodeOf:
     lines = source.encode(errors="replace").splitlines()
     is_source = False  # Another extension can change a cell after its text was noted.
     with suppress(SyntaxError, ValueError):
-        is_source = list(map(_extent, parse_module(source).body[1:])) == list(map(_extent, nodes))
+        is_source = list(map(_extent, ast.parse(source).body[1:])) == list(map(_extent, nodes))
 
     def code_of(node: ast.stmt | ast.expr) -> str:
         match node:

@@ -372,7 +372,7 @@ class RunView(View):
         def answer() -> None:
             try:
                 found = find()
-            except (ClusterStoppedError, ConnectionLostError):
+            except ClusterStoppedError, ConnectionLostError:
                 found = {"error": "The cluster has stopped, or cannot be reached. Start one, and run this cell again."}
             except Exception as exc:  # noqa: BLE001 - unpickling, a user's function: the page shows it
                 found = {"error": f"{type(exc).__name__}: {line(str(exc), 500)}"}

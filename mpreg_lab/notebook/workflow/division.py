@@ -72,7 +72,7 @@ def _around_options(cell: WorkflowCell) -> CellDivision | None:
     """Divide a cell that is refused because a line with options is above one that needs the notebook."""
     try:
         read, with_options = _without_options(cell)
-    except (NotationError, SyntaxError, RecursionError, MemoryError):  # The caller reports its own error.
+    except NotationError, SyntaxError, RecursionError, MemoryError:  # The caller reports its own error.
         return None
     if read is None or not with_options or not read.flow.rules.here or read.flow.rules.stated:
         return None

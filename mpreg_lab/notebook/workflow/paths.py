@@ -100,7 +100,7 @@ def _has_line_for_steps(cell: WorkflowCell, cluster: AnyCluster | None) -> bool:
         written = statements_of(Source(cell.text, cell.variables), cell.variables)
     except SyntaxError:  # IPython accepts more, such as `len?`.
         return False
-    except (NotationError, RecursionError, MemoryError):
+    except NotationError, RecursionError, MemoryError:
         return True
     if any(each.options or each.inner_options or each.after for each in written):
         return True

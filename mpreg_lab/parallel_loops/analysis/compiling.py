@@ -14,7 +14,6 @@ from types import CodeType
 from typing import Any, NamedTuple, TypeVar
 
 from mpreg_lab.cells.reading.trees import copied_tree
-from mpreg_lab.support.parsing import parse_module
 
 from .accesses import Cost
 from .division import HOISTED, DividedLoop, Line, LoopPart, WithoutAnnotations, lines_in
@@ -396,7 +395,7 @@ def _noting_break(body: list[ast.stmt]) -> list[ast.stmt]:
 
 
 def _function(name: str, parameters: Iterable[str], body: list[ast.stmt], shared: Collection[str] = ()) -> Any:
-    function: Any = parse_module("def f(): pass", "<loop>").body[0]
+    function: Any = ast.parse("def f(): pass", "<loop>").body[0]
     del function.lineno, function.end_lineno, function.col_offset, function.end_col_offset
     function.name = name
     function.args.args = [ast.arg(parameter) for parameter in parameters]

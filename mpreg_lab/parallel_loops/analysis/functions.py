@@ -16,7 +16,6 @@ from typing import Any
 from mpreg_lab.cells.reading.scopes import Definition
 from mpreg_lab.cells.reading.trees import copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
-from mpreg_lab.support.parsing import parse_module
 
 from .closures import captured_around, is_within, kept_in
 from .division import obstacle_in
@@ -83,7 +82,7 @@ def _make_constructor(body: ast.Module, source: Source, callees: int) -> None:
 
 def _parsed_at(place: ast.stmt, text: str) -> Any:
     """Return a statement that has the lines of another one."""
-    statement = parse_module(text).body[0]
+    statement = ast.parse(text).body[0]
     for node in ast.walk(statement):
         ast.copy_location(node, place)
     return statement

@@ -26,7 +26,6 @@ from __future__ import annotations
 import ast
 import builtins
 import copy
-import sys
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cached_property
@@ -36,7 +35,6 @@ from typing import Any, Literal, cast
 from mpreg_lab.cells.reading.scopes import Definition, free_names
 from mpreg_lab.cells.reading.trees import Comprehension, copied_tree
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.texts import names_in
 
 from .declarations import with_globals_first
@@ -296,8 +294,8 @@ class _Rewriter(ast.NodeTransformer):
             node.generators[0].iter = self.visit(node.generators[0].iter)
             return node
         original = copied_tree(node)
-        # Since Python 3.12, a comprehension runs in the frame of its function, where a query finds any variable.
-        is_inlined = sys.version_info >= (3, 12) and not isinstance(node, ast.GeneratorExp)
+        # A comprehension runs in the frame of its function, where a query finds any variable.
+        is_inlined = not isinstance(node, ast.GeneratorExp)
         in_texts = self._locals_in_texts if is_inlined else frozenset()
         hidden = self._locals_in_texts - in_texts - bound_by(node) - {name.id for name in free_names(node)}
         if hidden:  # The settings that the function makes in a library are found through its name.
@@ -502,7 +500,7 @@ def _at(place: ast.AST, node: Any) -> Any:
 
 def loop_of_method(call: ast.AST, targets: str, value: str) -> ast.For:
     """Return the loop that a method of pandas runs, from the text of its variables and of the value for each item."""
-    loop: Any = parse_module(f"for {targets} in (): values.append({value})").body[0]
+    loop: Any = ast.parse(f"for {targets} in (): values.append({value})").body[0]
     loop.body[0].value.func.value.id = ADD
     for node in ast.walk(loop):
         ast.copy_location(node, call)

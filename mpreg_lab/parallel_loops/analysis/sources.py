@@ -13,7 +13,6 @@ from functools import lru_cache
 from types import CodeType
 from typing import Any
 
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.values.inspection.bytecode import with_inner
 from mpreg_lab.values.inspection.moved_code import first_line, line_in_file
 
@@ -81,7 +80,7 @@ def _source_in(text: str, code: CodeType, _file: str) -> Source | None:
                     return source
         if (found := functions.get((code.co_name, line_in_file(code) or 0))) is not None:
             return Source(code, *found, imports)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         pass
     return None
 
@@ -93,7 +92,7 @@ def _place_of(definition: ast.FunctionDef) -> tuple[str, int]:
 @lru_cache(16)
 def _statements_of(text: str) -> list[tuple[ast.stmt, tuple[_Scope, ...]]]:
     with warnings.catch_warnings(action="ignore"):
-        return list(_definitions_and_imports(parse_module(text), ()))
+        return list(_definitions_and_imports(ast.parse(text), ()))
 
 
 def _definitions_and_imports(

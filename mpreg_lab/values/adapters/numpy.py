@@ -242,7 +242,7 @@ def _reduce_mapped(array: Any) -> tuple[Any, ...] | None:
         found = Path(whole.filename).stat()
         if found.st_size != whole.base.size():
             return None  # The file was replaced.
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     offset = whole.offset + array.ctypes.data - whole.ctypes.data
     layout = array.shape, array.dtype, offset, array.strides

@@ -87,7 +87,7 @@ def _has_known_internals() -> bool:
         index, _, name = labels_of_row(row)
         made = _series_with(row._values, index, name)
         return bool(made.name == row.name and not made._attrs and made._flags.allows_duplicate_labels)
-    except (AttributeError, KeyError, TypeError):
+    except AttributeError, KeyError, TypeError:
         return False
 
 
@@ -260,7 +260,7 @@ def _values(column: Any) -> Any:
 def _copy_frame(value: Any, memo: Memo) -> Any:
     try:
         made = _copy_blocks(value, memo)
-    except (AttributeError, TypeError):  # The blocks of pandas are not public, and may change.
+    except AttributeError, TypeError:  # The blocks of pandas are not public, and may change.
         made = None
     return copy_object(value, memo) if made is None else made
 

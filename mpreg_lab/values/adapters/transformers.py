@@ -128,7 +128,7 @@ def _count_replacements(kind: Any) -> bool:
             (replace_state if backend.get_vocab_size(False) else set_state)(backend, state)
 
         kind.__setstate__ = restore
-    except (AttributeError, TypeError):  # This version of the class is different, or immutable.
+    except AttributeError, TypeError:  # This version of the class is different, or immutable.
         return False
     return True
 

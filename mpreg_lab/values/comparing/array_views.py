@@ -117,7 +117,7 @@ def view_like(copy: Any, whole: Any, layout: Layout) -> Any | None:
             return None
         view = _tensor_view(copy, data, layout) if _is_tensor(copy) else _array_view(copy, data, layout)
         return view if _bytes_of(view) == _bytes_of(copy) else None
-    except (LookupError, TypeError, ValueError, RuntimeError):  # The libraries refuse a view that does not fit.
+    except LookupError, TypeError, ValueError, RuntimeError:  # The libraries refuse a view that does not fit.
         return None
 
 
@@ -165,7 +165,7 @@ def _span_of(value: Any) -> _Span | None:
         try:
             address, item_bytes = value.data_ptr(), value.element_size()
             strides = tuple([stride * item_bytes for stride in value.stride()])
-        except (RuntimeError, ValueError):  # A sparse or lazy tensor has no such memory.
+        except RuntimeError, ValueError:  # A sparse or lazy tensor has no such memory.
             return None
     else:
         return None

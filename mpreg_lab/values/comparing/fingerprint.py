@@ -260,7 +260,7 @@ class _Reader:
     def read(self, value: Any) -> Fingerprint:
         try:
             digest = self._of(value)
-        except (RecursionError, RuntimeError):  # It is nested too deeply, or another thread changes it.
+        except RecursionError, RuntimeError:  # It is nested too deeply, or another thread changes it.
             digest, self._unknown, self._addresses = b"", _name_of(type(value)), [-next(_unique)]
         except _GivenUpError:
             return Fingerprint(b"", unknown=self._unknown, addresses=(-next(_unique),))
@@ -575,7 +575,7 @@ _live_classes = weakref.WeakKeyDictionary[type, bool]()
 
 
 def _reducer_of(kind: type) -> Callable[[Any], Any] | None:
-    if kind is count and sys.version_info >= (3, 14):
+    if kind is count:
         return reduce_count
     if reducer_of(kind) is reduce_again:
         return reduce_again

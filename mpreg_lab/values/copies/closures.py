@@ -10,7 +10,6 @@ from contextlib import suppress
 from types import BuiltinFunctionType, CellType, FunctionType, MethodType, MethodWrapperType, ModuleType
 from typing import Any
 
-from mpreg_lab.values.inspection.annotations import ARE_DEFERRED
 from mpreg_lab.values.inspection.libraries import is_importable
 
 CACHE_WRAPPER = functools._lru_cache_wrapper
@@ -46,7 +45,7 @@ def _with_cells(function: FunctionType, cells: tuple[CellType, ...]) -> Function
     made.__module__ = function.__module__
     made.__doc__ = function.__doc__
     # Deferred annotations can name something that does not exist.
-    name = "__annotate__" if ARE_DEFERRED and getattr(function, "__annotate__", None) else "__annotations__"
+    name = "__annotate__" if getattr(function, "__annotate__", None) else "__annotations__"
     setattr(made, name, getattr(function, name))
     return made
 

@@ -133,7 +133,7 @@ def _find_reducer(kind: type) -> Reducer | None:
         return _reduce_sentinel
     if kind is NAMED_SENTINEL:
         return _reduce_named_sentinel
-    if kind is itertools.count and sys.version_info >= (3, 12):
+    if kind is itertools.count:
         return reduce_count
     if kind is MethodType:
         return _reduce_method
@@ -181,7 +181,7 @@ def reduce_again(value: Any) -> Any:
     """Take apart an object that may be a copy. With `del state["lock"]`, its `__getstate__` works only once."""
     try:
         return value.__reduce_ex__(5)
-    except (KeyError, AttributeError):
+    except KeyError, AttributeError:
         new = copyreg.__newobj__  # type: ignore[attr-defined]
         return new, (type(value),), attributes_of(value), None, None, set_attributes
 
@@ -509,7 +509,7 @@ def added_attributes(value: Any, of_library: Set[str]) -> dict[str, Any]:
 def _cannot_be_pickled(value: Any) -> bool:
     try:
         pickle.Pickler(SimpleNamespace(write=bool), 5, buffer_callback=lambda _: None).dump(value)
-    except (pickle.PicklingError, AttributeError):  # A function or a class has no name, and is sent as code.
+    except pickle.PicklingError, AttributeError:  # A function or a class has no name, and is sent as code.
         return False
     except Exception:  # noqa: BLE001 - runs code of the value's class
         return True

@@ -1,7 +1,8 @@
-"""Read annotations on each version of Python. From 3.14, they are computed on first use, which can fail."""
+"""Read annotations. They are computed on first use, which can fail."""
 
 from __future__ import annotations
 
+import annotationlib
 import re
 import sys
 from abc import ABCMeta
@@ -16,7 +17,6 @@ from typing import Annotated, Any, ForwardRef, Literal, get_args, get_origin
 from .lazy_imports import resolved
 from .libraries import is_library, is_of_library, module_of
 
-ARE_DEFERRED = sys.version_info >= (3, 14)
 _VARIABLE = re.compile(r"(?<![.\w])[^\W\d]\w*")
 _LAST_NAME = re.compile(r"\b[^\W\d]\w*\b(?!\.)")
 _OF_TYPES = ("typing", "typing_extensions", "types")
@@ -28,15 +28,10 @@ _OF_READERS = (
 
 def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
     """Return the annotations of a function, or those that a class has itself. An undefined name is a ForwardRef."""
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        try:
-            return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
-        except Exception:  # noqa: BLE001 - runs code of the user, which plain Python may never run
-            return {}
-    found = vars(owner).get("__annotations__") if isinstance(owner, type) else owner.__annotations__
-    return found if isinstance(found, dict) else {}
+    try:
+        return annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    except Exception:  # noqa: BLE001 - runs code of the user, which plain Python may never run
+        return {}
 
 
 def comparable_annotations(kind: type, *, as_stored: bool = False) -> Any:
@@ -45,8 +40,6 @@ def comparable_annotations(kind: type, *, as_stored: bool = False) -> Any:
     Args:
         as_stored: Return only what all stored cache keys have. `hints_of` has the rest.
     """
-    if not ARE_DEFERRED:
-        return vars(kind).get("__annotations__") or {}
     if as_stored and _has_only_hints(kind):
         return {}
     found = annotations_of(kind)
@@ -64,8 +57,6 @@ def comparable_annotations(kind: type, *, as_stored: bool = False) -> Any:
 
 def hints_of(kind: type) -> dict[str, Any]:
     """Return the deferred annotations that stored cache keys lack. They only count for a call that may read them."""
-    if not ARE_DEFERRED:
-        return {}
     stored = comparable_annotations(kind, as_stored=True)
     return {
         name: value
@@ -100,21 +91,18 @@ def may_read_annotations(package: str) -> bool:
         folders = spec.submodule_search_locations or ()
         files = [file for folder in folders for file in Path(folder).rglob("*.py")] or [Path(spec.origin or "")]
         return any(word in text for text in map(Path.read_bytes, files) for word in _OF_READERS)
-    except (OSError, ImportError, ValueError):
+    except OSError, ImportError, ValueError:
         return True
 
 
 def has_scope(reference: Any) -> bool:
     """Whether a ForwardRef leads to all variables of its module, as those of deferred annotations do."""
-    return ARE_DEFERRED and (reference.__owner__ is not None or reference.__globals__ is not None)
+    return reference.__owner__ is not None or reference.__globals__ is not None
 
 
 def _texts_of(kind: type) -> dict[str, str]:
-    if sys.version_info >= (3, 14):
-        import annotationlib
-
-        with suppress(Exception):  # Python cannot restore the text of every expression.
-            return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
+    with suppress(Exception):  # Python cannot restore the text of every expression.
+        return annotationlib.get_annotations(kind, format=annotationlib.Format.STRING)
     return {}
 
 
@@ -145,14 +133,8 @@ def evaluated(owner: Any, part: str) -> Any:
     """Return the "value" of an alias, or a part of a type variable such as its "bound". Python computes them late."""
     try:
         return getattr(owner, f"__{part}__", None)
-    except (NameError, ImportError) as error:
-        if sys.version_info >= (3, 14):
-            import annotationlib
-
-            compute = getattr(owner, f"evaluate_{part}")
-            return annotationlib.call_evaluate_function(compute, annotationlib.Format.FORWARDREF)
-        missing = ForwardRef(str(error.name))
-        return (missing, missing) if part == "constraints" else missing
+    except NameError, ImportError:
+        return annotationlib.call_evaluate_function(getattr(owner, f"evaluate_{part}"), annotationlib.Format.FORWARDREF)
 
 
 def limits_of(variable: Any) -> dict[str, Any]:

@@ -94,7 +94,7 @@ def _imported_by(package: str) -> set[str]:
 def _spec_of(package: str) -> ModuleSpec | None:
     try:
         return importlib.util.find_spec(package)
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return None
 
 

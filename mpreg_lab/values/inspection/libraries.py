@@ -156,7 +156,7 @@ def version_of(package: str) -> str:
 
     try:
         return metadata.version(package)
-    except (metadata.PackageNotFoundError, ValueError):
+    except metadata.PackageNotFoundError, ValueError:
         pass
     # Its distribution has another name, such as scikit-learn. `packages_distributions` would take a second.
     starts = f"\n{package}/", f"\n{package}."

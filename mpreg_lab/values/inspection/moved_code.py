@@ -14,8 +14,6 @@ from collections.abc import Iterator
 from functools import lru_cache
 from types import CodeType
 
-from mpreg_lab.support.parsing import parse_module
-
 from .bytecode import with_inner
 
 _Function = ast.FunctionDef | ast.AsyncFunctionDef
@@ -40,12 +38,12 @@ def _versions(text: str, name: str) -> list[tuple[CodeType, int]]:
     """Return the code of each function with this name, as an import and as a reload compile it, with its line."""
     try:
         with warnings.catch_warnings(action="ignore"):  # The user has seen them at the import.
-            module = parse_module(text)
+            module = ast.parse(text)
             found = [(code, code.co_firstlineno) for code in _compiled(module, name)]
             for definition, owner in _outermost(module, ""):
                 if any(isinstance(node, _Function) and node.name == name for node in ast.walk(definition)):
                     found += _reloaded(definition, owner, name)
-    except (SyntaxError, ValueError, RecursionError):
+    except SyntaxError, ValueError, RecursionError:
         return []
     return found
 
@@ -55,7 +53,7 @@ def _reloaded(definition: _Function, owner: str, name: str) -> list[tuple[CodeTy
     text = textwrap.dedent(ast.unparse(definition))
     if owner:
         text = f"class {owner}:\n{textwrap.indent(text, '    ')}"
-    module = parse_module(text)
+    module = ast.parse(text)
     copies = [node for node in ast.walk(module) if isinstance(node, _Function)]
     originals = [node for node in ast.walk(definition) if isinstance(node, _Function)]
     lines = dict(zip(map(first_line, copies), map(first_line, originals), strict=True))

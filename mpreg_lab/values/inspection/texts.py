@@ -67,6 +67,6 @@ def _is_expression(text: str) -> bool:
         return False
     try:
         parse_expression(re.sub(r"(?<=\d)(?=[^\W\d_ejx])", " ", text).strip())
-    except (SyntaxError, ValueError, RecursionError, MemoryError):
+    except SyntaxError, ValueError, RecursionError, MemoryError:
         return False
     return True

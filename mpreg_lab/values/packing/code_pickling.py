@@ -11,7 +11,7 @@ from collections import ChainMap
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 from contextvars import ContextVar
-from enum import Enum, EnumType
+from enum import Enum
 from importlib.machinery import ModuleSpec
 from itertools import count
 from types import CodeType, FunctionType, MappingProxyType, ModuleType, SimpleNamespace
@@ -27,7 +27,7 @@ from mpreg_lab.values.comparing.parts import global_names
 from mpreg_lab.values.copies import differences
 from mpreg_lab.values.copies.class_rules import registrations
 from mpreg_lab.values.copies.reducers import reducer_of
-from mpreg_lab.values.inspection.annotations import ARE_DEFERRED, quoted_variables
+from mpreg_lab.values.inspection.annotations import quoted_variables
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook, variables_to_send
 from mpreg_lab.values.inspection.lazy_imports import LAZY_IMPORT
@@ -128,16 +128,11 @@ def code_pickler() -> Any:
             {
                 CodeType: with_source,
                 functools._lru_cache_wrapper: without_values,
-                # In Python 3.11, they have a lock.
-                functools.cached_property: lambda attribute: (
-                    functools.cached_property,
-                    (attribute.func,),
-                    {"attrname": attribute.attrname},
-                ),
                 WeakKeyDictionary: lambda items: (WeakKeyDictionary, (dict(items),)),
                 MappingProxyType: lambda items: (MappingProxyType, (dict(items),)),
+                ForwardRef: reduce_forward_reference,
+                LAZY_IMPORT: reduce_lazy_import,
             },
-            {ForwardRef: reduce_forward_reference, LAZY_IMPORT: reduce_lazy_import} if ARE_DEFERRED else {},
             cloudpickle.Pickler.dispatch_table,
         )
 
@@ -161,12 +156,7 @@ def code_pickler() -> Any:
                         return getattr, (mpmath, variable)
                 reducer = reducer_of(kind)
                 return NotImplemented if reducer is None else reducer(obj)
-            try:
-                reduced = super().reducer_override(obj)
-            except KeyError:
-                if not isinstance(obj, EnumType):
-                    raise
-                reduced = _reduce_enum_with_hidden_member(obj)
+            reduced = super().reducer_override(obj)
             if type(reduced) is not tuple or len(reduced) < 6:
                 return reduced
             if kind is not FunctionType:
@@ -225,19 +215,6 @@ _class_versions: WeakKeyDictionary[type, float] = WeakKeyDictionary()
 _own_class_tables = nullcontext(), WeakValueDictionary[str, type](), WeakKeyDictionary[type, str]()
 _sent_classes = count(1)
 _received_names: WeakKeyDictionary[type, set[str]] = WeakKeyDictionary()
-
-
-def _reduce_enum_with_hidden_member(kind: type) -> tuple[Any, ...]:
-    """Return what cloudpickle would for an enum with a member called `name` or `value`.
-
-    It expects each member among the attributes of the class. In Python 3.11.2, as on Debian 12, these two are not.
-    """
-    from cloudpickle import cloudpickle
-
-    attributes, slots = cloudpickle._class_getstate(kind)
-    for name in ("_generate_next_value_", "_member_names_", "_member_map_", "_member_type_", "_value2member_map_"):
-        attributes.pop(name, None)  # The metaclass creates it.
-    return None, cloudpickle._enum_getnewargs(kind), (attributes, slots), None, None, cloudpickle._class_setstate
 
 
 def _reduce_class(kind: type, reduced: tuple[Any, ...], quoted: dict[str, Any]) -> tuple[Any, ...]:

@@ -17,8 +17,6 @@ from types import FrameType, FunctionType, ModuleType
 from typing import Any
 from weakref import WeakValueDictionary
 
-from mpreg_lab.support.frames import current_frames
-
 _received: WeakValueDictionary[tuple[str, str], Any] = WeakValueDictionary()
 
 
@@ -101,7 +99,7 @@ def _in_use(module: str, name: str) -> Iterator[Any]:
         yield frame.f_globals.get(name)
         yield from tuple(frame.f_locals.values())
     # A pool of multiprocessing pickles its tasks on a thread of its own.
-    for last in current_frames().values():
+    for last in sys._current_frames().values():
         yield from (frame.f_globals.get(name) for frame in _frames_of(module, last))
 
 

@@ -186,7 +186,7 @@ def _rest_of_text(file: io.TextIOWrapper) -> io.StringIO | None:
         file.seek(0)
         copy = io.StringIO(file.read(), newline="\n")
         file.seek(position)
-    except (OSError, ValueError):  # cloudpickle reports it.
+    except OSError, ValueError:  # cloudpickle reports it.
         return None
     copy.seek(len(copy.getvalue()) - len(rest))
     copy.name = file.name

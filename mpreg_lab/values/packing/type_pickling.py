@@ -15,7 +15,6 @@ from typing import Any, ForwardRef, ParamSpec, TypeVar, TypeVarTuple
 
 from mpreg_lab.values.copies.reducers import sentinel, token_of
 from mpreg_lab.values.inspection.annotations import (
-    ARE_DEFERRED,
     annotations_of,
     evaluated,
     has_scope,
@@ -36,7 +35,7 @@ NAMED_TYPES = ("NewType", "ParamSpec", "TypeVar", "TypeVarTuple", "TypeAliasType
 def with_annotations(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
     """Add the deferred annotations of a class to its attributes. cloudpickle leaves them out."""
     found = {name: value for name, value in attributes.items() if name not in _FROM_ANNOTATIONS}
-    if ARE_DEFERRED and "__annotations__" not in found and (annotations := annotations_of(kind)):
+    if "__annotations__" not in found and (annotations := annotations_of(kind)):
         if vars(kind).get("__annotate_func__") is None:
             found["__annotations__"] = annotations
         else:  # A subclass of a TypedDict calls the function of its base.

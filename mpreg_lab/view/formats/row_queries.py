@@ -152,7 +152,7 @@ def sorted_rows(rows: Sequence[int], cells: Sequence[Any], *, descending: bool) 
     keys = _durations(others, cells) or cells
     try:
         others = sorted(others, key=keys.__getitem__, reverse=descending)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         others.sort(key=lambda row: str(cells[row]), reverse=descending)
     return [*others, *numbers, *missing] if descending else [*numbers, *others, *missing]
 

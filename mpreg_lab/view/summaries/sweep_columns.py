@@ -162,7 +162,7 @@ def dates_of(cells: Iterable[Cell]) -> dict[Cell, datetime]:
             date = datetime.fromisoformat(found[1] if found[2] else f"{found[1]}-01")
             zone = zone or date.tzinfo
             dates[cell] = date.astimezone(zone).replace(tzinfo=None) if date.tzinfo else date
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return {}
     return dates
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import inspect
-import sys
+from annotationlib import Format
 from collections.abc import Mapping
 from functools import reduce
 from typing import Any
@@ -30,11 +30,7 @@ def look_up(name: str, namespace: Mapping[str, object]) -> Any:
 def signature_of(function: Any) -> inspect.Signature:
     """Like `inspect.signature`, which probes a callable for attributes. Raises ValueError if it has no signature."""
     try:
-        if sys.version_info >= (3, 14):
-            from annotationlib import Format
-
-            # An annotation can name what is only imported for type checkers.
-            return inspect.signature(function, annotation_format=Format.FORWARDREF)
-        return inspect.signature(function)
+        # An annotation can name what is only imported for type checkers.
+        return inspect.signature(function, annotation_format=Format.FORWARDREF)
     except Exception as error:  # a user's `__getattr__`
         raise ValueError("the callable has no signature") from error

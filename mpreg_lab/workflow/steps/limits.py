@@ -66,7 +66,7 @@ def length_of(items: object) -> int | None:
         return None
     try:
         return len(items)
-    except (TypeError, NotImplementedError):
+    except TypeError, NotImplementedError:
         return None
     except OverflowError:
         return sys.maxsize

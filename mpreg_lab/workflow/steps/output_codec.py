@@ -324,5 +324,5 @@ def _base64(data: bytes) -> str:
 def _unpacked(data: str, kind: type[_S]) -> _S | None:
     try:
         return msgspec.json.decode(b64decode(data), type=kind)
-    except (ValueError, msgspec.MsgspecError):
+    except ValueError, msgspec.MsgspecError:
         return None

@@ -1,8 +1,9 @@
 """The reader finds the databases, services and programs that a statement uses."""
 
+import ast
+
 from mpreg_lab.cells.reading.effects import Reader
 from mpreg_lab.cells.reading.objects import Existing
-from mpreg_lab.support.parsing import parse_module
 
 SETUP = """
 import duckdb, functools, httpx, os, psycopg, redis, requests, shelve, sqlite3, subprocess
@@ -95,9 +96,7 @@ def test_a_call_reads_or_writes_the_place_that_its_code_shows():
     found = {}
     for call in EXPECTED:
         reader = Reader(Existing({}), ())
-        *_, effects = (
-            reader.read(each, is_shown=False) for each in parse_module(f"{SETUP}found = {call}", "<cell>").body
-        )
+        *_, effects = (reader.read(each, is_shown=False) for each in ast.parse(f"{SETUP}found = {call}", "<cell>").body)
         texts = {f"{'writes' if a.writes else 'reads'} {a.place.name} {a.address}".strip() for a in effects.accesses}
         found[call] = ", ".join(sorted(texts))
 

@@ -1,10 +1,11 @@
 """Reading nested loops takes no exponential time, and still follows values from one iteration to the next."""
 
+import ast
+
 import pytest
 
 from mpreg_lab.cells.reading.effects import Reader
 from mpreg_lab.cells.reading.objects import Existing
-from mpreg_lab.support.parsing import parse_module
 
 
 class CountingReader(Reader):
@@ -19,7 +20,7 @@ def read(head, depth):
     lines.insert(-1, " " * (depth - 1) + "target = []")
     lines += [" " * depth + code for code in ("target.append(1)", "target = kept")]
     reader = CountingReader(Existing({"kept": []}), {"kept", "target"})
-    return reader, reader.read(parse_module("\n".join(lines)).body[0], is_shown=False)
+    return reader, reader.read(ast.parse("\n".join(lines)).body[0], is_shown=False)
 
 
 @pytest.mark.parametrize("head", ["for _ in (1, 2):", "while True:"])

@@ -1,9 +1,9 @@
 """The names that code assigns, and those that it takes from outside."""
 
+import ast
 import symtable
 
 from mpreg_lab.cells.reading.scopes import assigned_names, outer_names
-from mpreg_lab.support.parsing import parse_module
 
 CAPTURES = {
     "try: f()\nexcept OSError as e: g(e)": ["e"],
@@ -18,7 +18,7 @@ CAPTURES = {
 
 def test_handlers_and_patterns_assign_their_names():
     for text, names in CAPTURES.items():
-        [statement] = parse_module(text).body
+        [statement] = ast.parse(text).body
         symbols = symtable.symtable(text, "<cell>", "exec").get_symbols()
 
         assert list(assigned_names(statement)) == names, text
@@ -26,6 +26,6 @@ def test_handlers_and_patterns_assign_their_names():
 
 
 def test_the_captured_names_of_a_function_count_as_outer_so_that_cache_keys_stay():
-    [function] = parse_module("def function():\n try: f()\n except OSError as e: return e").body
+    [function] = ast.parse("def function():\n try: f()\n except OSError as e: return e").body
 
     assert outer_names(function) == {"f", "OSError", "e"}

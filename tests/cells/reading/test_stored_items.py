@@ -1,16 +1,17 @@
 """The reader stays quick when a cell stores hundreds of items in one object, and still finds what they share."""
 
+import ast
+
 import pandas as pd
 import pytest
 
 from mpreg_lab.cells.reading.effects import Reader
 from mpreg_lab.cells.reading.objects import Existing, reach
-from mpreg_lab.support.parsing import parse_module
 
 
 def read(lines, **variables):
     reader = Reader(Existing(variables), (), may_be_cached=False)
-    effects = [reader.read(node, is_shown=False) for node in parse_module("\n".join(lines)).body]
+    effects = [reader.read(node, is_shown=False) for node in ast.parse("\n".join(lines)).body]
     return reader, effects[-1]
 
 

@@ -1,5 +1,6 @@
 """The reader finds a table that the items of a loop read and write, and no other."""
 
+import ast
 import functools
 import linecache
 import sys
@@ -9,7 +10,6 @@ import pytest
 
 from mpreg_lab.cells.reading.tables import TableReader, table_of_calls
 from mpreg_lab.cells.sql_writers import may_write_tables
-from mpreg_lab.support.parsing import parse_module
 
 SETUP = """
 import duckdb, os, sqlite3, tempfile
@@ -97,7 +97,7 @@ def variables():
 
 
 def table_of(statement, variables):
-    return TableReader(variables).shared_table(parse_module(statement).body[0])
+    return TableReader(variables).shared_table(ast.parse(statement).body[0])
 
 
 @pytest.mark.parametrize(("lines", "expected"), [(SHARED, "stock"), (HARMLESS, "")], ids=["shared", "harmless"])

@@ -1,5 +1,6 @@
 """Code that needs its order, beside harmless code that looks like it. Nothing here runs a cell."""
 
+import ast
 import linecache
 from pathlib import Path
 
@@ -9,7 +10,6 @@ from mpreg_lab.cells.reading.effects import Reader
 from mpreg_lab.cells.reading.objects import Existing
 from mpreg_lab.cells.reading.scripts import has_independent_runs
 from mpreg_lab.cells.workflows.notation import parse
-from mpreg_lab.support.parsing import parse_module
 from tests.cells.workflows.test_verdicts import verdict_of
 
 IMPORTS = """
@@ -191,7 +191,7 @@ def test_the_texts_of_a_list_name_variables_only_as_formulas_and_not_for_columns
     namespace = defined("pass")
     namespace |= {"table": namespace["pd"].DataFrame({"y": [1]}), "y": 1, "dose": 2}
     expected = {"y ~ I(dose if y else 0)": {"dose"}, "y ~ 1": set(), "a dose of ~5 mg": set(), "dose~": set()}
-    statement = parse_module("model = np.fit(texts[0], table)").body[0]
+    statement = ast.parse("model = np.fit(texts[0], table)").body[0]
     for text, names in expected.items():
         reader = Reader(Existing(namespace | {"texts": [text]}), ())
 

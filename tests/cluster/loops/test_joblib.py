@@ -25,7 +25,6 @@ from joblib import Parallel, delayed, parallel_config
 from mpreg_lab import DaskCluster, LocalCluster, current_step
 from mpreg_lab.cluster.joblib_backend import MpregBackend
 from mpreg_lab.errors import NoClusterError, NodeLostError, RunCancelledError
-from mpreg_lab.support.frames import current_frames
 from mpreg_lab.types import StepName
 from mpreg_lab.values import shared_memory
 from tests.cluster.launching import ON_DASK, launched
@@ -188,7 +187,7 @@ def test_a_task_that_cannot_be_sent_is_an_error():
 
 def test_the_traceback_of_an_interrupt_does_not_show_how_this_package_waits():
     def main_frames() -> list[str]:
-        return [frame.f_code.co_name for frame, _ in traceback.walk_stack(current_frames()[main])]
+        return [frame.f_code.co_name for frame, _ in traceback.walk_stack(sys._current_frames()[main])]
 
     def interrupt() -> None:
         until(lambda: {"retrieval_context", "wait"} <= {*main_frames()})

@@ -57,8 +57,7 @@ BLOCKING = {
 }
 STACK = """
     import sys, traceback
-    from mpreg_lab.support.frames import current_frames
-    def stack(): return "".join(traceback.format_stack(current_frames()[threading.main_thread().ident]))
+    def stack(): return "".join(traceback.format_stack(sys._current_frames()[threading.main_thread().ident]))
 """
 UNTIL_MAIN_THREAD_WAITS = f"{STACK}\n    while 'in plain_wait' not in stack(): pass"
 UNTIL_CALLBACK_WAITS = f"{STACK}\n    while 'in wait' not in stack().partition('in <lambda>')[2]: pass"

@@ -59,7 +59,7 @@ class Seen:
     here: int = 0
     reasons: tuple[str, ...] = ()
 
-    def differences(self, plain: "Seen") -> list[str]:
+    def differences(self, plain: Seen) -> list[str]:
         """Return how it differs from the plain cell. Variables that a message calls missing do not count."""
         told = self.said + "".join(getattr(self.error, "__notes__", ()))
         missing = re.findall(r"'(\w+)'(?=(?:, '\w+')* stayed on a node)", told)

@@ -8,13 +8,12 @@ import pytest
 from mpreg_lab.parallel_loops.analysis.division import divide, lines_in
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext
 from mpreg_lab.parallel_loops.scope import Scope
-from mpreg_lab.support.parsing import parse_module
 
 
 def lines_of(body, **context):
     variables = {"__name__": "__main__", "random": random, "rng": random.Random(0), "out": [], "total": 0, "count": 0}
     exec("def fit(x):\n  for _ in range(x): x = divmod(x, 3)[0]\n  return x", variables)
-    division = divide(parse_module(body).body, ["x"], LoopContext(Scope.of_cell(variables), **context))
+    division = divide(ast.parse(body).body, ["x"], LoopContext(Scope.of_cell(variables), **context))
     return list(lines_in(division.lines))
 
 

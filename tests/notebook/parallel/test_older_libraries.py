@@ -1,4 +1,4 @@
-"""What depends on the versions of pandas and IPython. `.ci/run oldest` runs this with those of Colab."""
+"""What depends on the versions of pandas and IPython."""
 
 import traceback
 

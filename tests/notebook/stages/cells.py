@@ -4,6 +4,7 @@ import textwrap
 
 import pytest
 
+from mpreg_lab.notebook.clusters import Notebook
 from tests.notebook.parallel.comparing import open_notebook
 
 SETUP = """
@@ -37,7 +38,8 @@ def notebook(request, tmp_path_factory):
 
 
 def last_run(notebook):
-    return notebook.shell.user_ns["cluster"].runs[-1]
+    """Return the last of `%mpreg runs`, which also has the cells that have continued in order."""
+    return Notebook(notebook.shell.user_ns).runs(None)[-1]
 
 
 def fan_outs(run):

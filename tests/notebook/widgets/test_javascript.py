@@ -2,7 +2,6 @@
 
 import json
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -10,12 +9,10 @@ import pytest
 from mpreg_lab.notebook.widgets import script
 from mpreg_lab.view.formats.style import duration
 
-NODE = Path(sys.executable).with_name("node")
-
 
 def run(module: str, folder: Path) -> object:
     """Run a module, and return what it writes to the console as JSON. The folder is empty, so that imports fail."""
-    node = [str(NODE), "--input-type=module", "-"]
+    node = ["node", "--input-type=module", "-"]
     done = subprocess.run(node, input=module, cwd=folder, capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)

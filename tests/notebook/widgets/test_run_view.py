@@ -15,7 +15,6 @@ from ipywidgets import Widget
 
 from mpreg_lab.notebook.widgets import run_view, script
 from mpreg_lab.notebook.widgets.run_view import RunView
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.values import rendered
 from mpreg_lab.view.summaries.step_states import step_columns
@@ -262,7 +261,7 @@ def test_the_page_never_gets_markup_from_a_text():
 
 
 def test_widgets_know_no_client():
-    tree = parse_module((FILES / "run_view.py").read_text())
+    tree = ast.parse((FILES / "run_view.py").read_text())
     modules = {node.module for node in ast.walk(tree) if isinstance(node, ast.ImportFrom)}
 
     assert not any("client" in (module or "") for module in modules)

@@ -1,11 +1,12 @@
 """A look at a large value runs on the node that has it, and does not drive other steps away."""
 
+import ast
+
 import pytest
 
 from mpreg_lab.cells.workflows.brief_code import is_instant
 from mpreg_lab.node.router import Router
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.support.parsing import parse_module
 from mpreg_lab.workflow.cell_lines import CellLine, CellLines
 from mpreg_lab.workflow.model import Ref, Step, Workflow
 from mpreg_lab.workflow.plan import validate
@@ -70,4 +71,4 @@ class Own:
     ],
 )
 def test_code_is_instant_if_it_makes_no_pass_over_a_value(code, expected):
-    assert is_instant(parse_module(code).body, {"own": Own()}) == expected
+    assert is_instant(ast.parse(code).body, {"own": Own()}) == expected

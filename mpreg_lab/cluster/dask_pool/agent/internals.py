@@ -267,7 +267,7 @@ class Worker:
         """Return whether the scheduler has removed the worker, as it does when that retires."""
         try:
             present = await asyncio.wait_for(getattr(self._worker.scheduler, USAGE)(), _LOOK_S)
-        except (OSError, ValueError):  # The scheduler or the relay has ended.
+        except OSError, ValueError:  # The scheduler or the relay has ended.
             return False
         return self._worker.address not in present
 

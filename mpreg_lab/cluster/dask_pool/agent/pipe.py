@@ -43,7 +43,7 @@ class Pipe:
         try:
             head, options = self._read(0, self._read(0, (8).to_bytes())), {"unicode_errors": "surrogatepass"}
             message: tuple[Any, ...] = msgpack.unpackb(head, use_list=False, ext_hook=self._read, **options)
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return ()
         return message
 

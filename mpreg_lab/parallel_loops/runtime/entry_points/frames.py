@@ -54,11 +54,7 @@ class FunctionFrame:
         self.is_read = False
 
     def _locals(self) -> dict[str, Any]:
-        view = self._frame.f_locals
-        values = {name: value for name, value in view.items() if name in self._scope.local_names}
-        if type(view) is dict and self._frame.f_trace is None:
-            view.clear()  # Before Python 3.13, it is a snapshot that would keep the values alive.
-        return values
+        return {name: value for name, value in self._frame.f_locals.items() if name in self._scope.local_names}
 
     def separate_attributes(self, loop: ast.For) -> ast.For:
         """Return the loop with variables for the attributes of local objects."""

@@ -156,6 +156,9 @@ class Prepared:
         self._check_imports_in_contexts()
         if self.is_in_function:
             self._check_function(libraries)
+        has_own_caches = not (context.on_threads or options.independent)
+        if has_own_caches and (reason := remembered_draw(context.scope, self._check.memoized.values())):
+            raise StaysError(reason)
         is_remote = not options.is_on_this_machine(globals_)
         self.library_settings = LibrarySettings(
             context.scope, origin.file, libraries, on_threads=context.on_threads, is_remote=is_remote
@@ -177,9 +180,8 @@ class Prepared:
             return
         names = self._check.names | mentions(self.function.__code__).names
         scope, file = self.context.scope, self.origin.file
-        memoized = self._check.memoized.values()
-        reason = called_setter(scope, file, libraries, names) or changed_cache(scope, file, memoized)
-        if (reason := reason or remembered_draw(scope, memoized)) is not None:
+        reason = called_setter(scope, file, libraries, names)
+        if (reason := reason or changed_cache(scope, file, self._check.memoized.values())) is not None:
             raise StaysError(reason)
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:

@@ -125,7 +125,7 @@ def _is_new_track(items: Any) -> bool:
 def _length_of(items: Any) -> int | None:
     try:
         return len(items)
-    except (TypeError, OverflowError):
+    except TypeError, OverflowError:
         return None
 
 

@@ -83,7 +83,7 @@ class Outcomes:
             return _UNKNOWN
         try:
             return container.get(position, _UNKNOWN) if is_dict else container[position]
-        except (IndexError, TypeError, ValueError):  # The iteration has not come to that line.
+        except IndexError, TypeError, ValueError:  # The iteration has not come to that line.
             return _UNKNOWN
 
 
