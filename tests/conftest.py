@@ -57,7 +57,7 @@ os.environ["MPREG_LAB_STRICT_VIEWS"] = "1"
 os.environ["MPREG_PROGRESS"] = "off"
 # Hundreds of tests load the extension, and few start node processes. `tests/notebook/test_preparation.py` turns it on.
 os.environ["MPREG_PREPARE"] = "off"
-# For the workers that tests start without this package: Dask's profiler can freeze Python 3.11.
+# For the workers that tests start without this package, as for those that it launches.
 os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 
 

@@ -176,6 +176,8 @@ samples = _fact()
 """By the last name: calls that draw from `SAMPLING_GENERATOR` unless they get a seed."""
 resamples = _fact(r".*\.resample")
 """The same, by the full name. The method of this name groups a table by time."""
+changes_rate = _fact(r"(.*\.)?(signal|librosa|torchaudio)\.(.*\.)?resample")
+"""The functions of that name that only interpolate."""
 SAMPLING_GENERATOR = "numpy.random"
 MODULES_WITH_GENERATOR = ("random", "numpy.random", "torch")
 """`support/global_generators.py` says how each of these generators is read and seeded."""

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Self
 from mpreg_lab.client.blocking import hide_internal_frames
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs import failed_items
-from mpreg_lab.errors import DebugError, RunError, SavedRunError, StepSkippedError, UnknownStepError
+from mpreg_lab.errors import DebugError, RunError, SavedRunError, StepSkippedError, UnknownStepError, WorkflowError
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.lineage.executions import Execution
@@ -107,7 +107,7 @@ class EndedCell:
         failure: Returns None if it has succeeded, or if a later cell has failed too.
         rerun: Runs some of its statements again, and returns the new run and the exception.
         show_rerun: The same as a magic does it, with a view and a variable for the run.
-        to_workflow: Translates the cell into steps.
+        to_workflow: Translates the cell into steps, given whether its loops may get stages.
         failed_steps: The positions of the stretch that has failed.
         is_private: Whether its variables are not the notebook's, because it has `--no-assign`.
         successor: Its rerun. None: it has had none.
@@ -124,7 +124,7 @@ class EndedCell:
     failure: Callable[[], Failure | None]
     rerun: Callable[[CellRun, RerunRequest], tuple[CellRun, BaseException | None]]
     show_rerun: Callable[[CellRun, RerunRequest, Notebook, str | None], Any]
-    to_workflow: Callable[[], Workflow]
+    to_workflow: Callable[[bool], Workflow]
     is_plain: bool = False
     failed_steps: Sequence[int] = ()
     is_private: bool = False
@@ -437,13 +437,16 @@ class CellRun(ObservedRun):
     @property
     def workflow(self) -> Workflow:
         """The cell as steps, with the present values of its variables, as `--dry-run` shows it."""
-        return self._ended.to_workflow()
+        return self._ended.to_workflow(True)
 
     def to_python(self, path: str | PathLike[str] | None = None) -> str:
         """Return a Python script that runs the lines of the cell as steps. See `Run.to_python`."""
         from mpreg_lab.cells.workflows.export import python_script
 
-        text = python_script(self.workflow, [])
+        try:
+            text = python_script(self.workflow, [])
+        except WorkflowError:  # A script needs the values of the calls inside arguments.
+            text = python_script(self._ended.to_workflow(False), [])
         if path is not None:
             files.write_text(path, text)
         return text

@@ -32,6 +32,7 @@ from mpreg_lab.notebook.parallel.live_view import LiveView
 from mpreg_lab.notebook.parallel.observed_run import CellVariables
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.support.frames import importing_much, without_collections
+from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
@@ -69,7 +70,7 @@ class CellInOrder:
     """A workflow cell that runs in order, with the view that its reruns share.
 
     Attributes:
-        to_workflow: Translates it into steps.
+        to_workflow: See `EndedCell`.
         outdated: The warnings about its inputs.
         steps_for_rerun: Takes the execution, and the variables that the cell has made. None: no line asks for a step.
     """
@@ -77,7 +78,7 @@ class CellInOrder:
     shell: InteractiveShell
     text: CellText
     flags: Flags
-    to_workflow: Callable[[], Workflow]
+    to_workflow: Callable[[bool], Workflow]
     outdated: list[str] = field(default_factory=list)
     steps_for_rerun: Callable[[Execution, dict[str, Any]], StepLines] | None = None
 
@@ -246,22 +247,24 @@ class CellInOrder:
 
     def _rerun_quietly(self, run: CellRun, request: RerunRequest) -> tuple[CellRun, BaseException | None]:
         again = replace(self, flags=self.flags._replace(out=None))
-        new, ending = again._repeat(plan_rerun(run, request), request, lambda _: None, keeps=True)
+        new, ending = again._repeat(plan_rerun(run, request), request, lambda _: None, is_of_program=True)
         return new, None if ending.failure is None else ending.failure.error
 
     def _repeat(
-        self, plan: RerunPlan, request: RerunRequest, show: Callable[[CellHeader], None], *, keeps: bool = False
+        self, plan: RerunPlan, request: RerunRequest, show: Callable[[CellHeader], None], *, is_of_program: bool = False
     ) -> tuple[CellRun, Ending]:
         __tracebackhide__ = True
-        if plan.warning:
+        if plan.warning and not is_of_program:
             terminal.highlight(plan.warning)
+        elif plan.warning:
+            warn_caller(plan.warning)
         flags = self.flags._replace(timeout_s=request.timeout or self.flags.timeout_s)
         ended = plan.ended
         execution = cell_names(self.shell.user_ns).lineage.begin_again(ended.execution)
         for name in ended.variables.keys() - ended.own if ended.is_private else ():
             del ended.variables[name]  # The notebook may have newer values.
         steps = None if self.steps_for_rerun is None else self.steps_for_rerun(execution, ended.variables)
-        found = self._execute(execution, flags, plan.values if keeps or flags.out else None, plan, show, steps)
+        found = self._execute(execution, flags, plan.values if is_of_program or flags.out else None, plan, show, steps)
         if kept := sorted(plan.newer & found[1].own.keys()):
             terminal.say(f"The notebook keeps its newer {listed(map(repr, kept), 8)}")
         return found

@@ -42,7 +42,7 @@ from .paths import choose_path
 from .reading import ReadCell, WorkflowCell, read_quietly, say_doubts
 from .running import end_without_steps, run_steps
 from .step_lines import CellSteps, own_variables
-from .submitting import Submission, begin_execution, outdated_inputs
+from .submitting import Submission, begin_execution, builder_without_stages, outdated_inputs
 
 
 def run_cell(cell: WorkflowCell) -> object:
@@ -103,11 +103,15 @@ def _steps_for_rerun(options: WorkflowOptions, text: CellText, execution: Execut
     return CellSteps(cell, text, execution, own_variables(cell, own, {}), division)
 
 
-def _as_workflow(options: WorkflowOptions, text: str) -> Workflow:
-    """Return the steps that `--dry-run` would show for a cell."""
+def _as_workflow(options: WorkflowOptions, text: str, has_stages: bool) -> Workflow:
+    """Return the steps that `--dry-run` would show for a cell. Without stages, its arguments are evaluated."""
     dry = WorkflowCell(WorkflowOptions(options.notebook, options.name, dry_run=True), text[1:])
     read = read_quietly(dry)
-    return Workflow(()) if read is None else build(read).workflow
+    if read is None:
+        return Workflow(())
+    built = build(read)
+    without_stages = None if has_stages else builder_without_stages(built)
+    return built.workflow if without_stages is None else without_stages()
 
 
 def _continue_in_order(ended: Submission) -> object:

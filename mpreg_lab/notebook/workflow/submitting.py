@@ -81,7 +81,7 @@ def submit(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) ->
         run.record.start_s = max(0.0, (run.record.began_at or 0.0) - cell.began_at)
         mark_outdated(run, outdated)
         run_with_stage = None if built.skipped_stages is None else built.skipped_stages.run_with
-        run.note_cell(built.outcome.values, run_with_stage, _builder_without_stages(built))
+        run.note_cell(built.outcome.values, run_with_stage, builder_without_stages(built))
         run._left_out = cell.left_out
         cell.above.add_run(run, built.outcome, cell.lines)
         cell_names(cell.variables).add(noted, run)
@@ -136,7 +136,7 @@ def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) 
     return replace(built.workflow, watch=reviewed)
 
 
-def _builder_without_stages(built: BuiltWorkflow) -> Callable[[], Workflow] | None:
+def builder_without_stages(built: BuiltWorkflow) -> Callable[[], Workflow] | None:
     """Return what builds the cell again for a script, if stages compute some of its arguments."""
     read, cell, options = built.read, built.read.cell, built.read.cell.options
     if not built.rests.moved or not read.draft.is_notation:

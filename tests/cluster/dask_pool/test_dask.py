@@ -147,7 +147,7 @@ def test_within_one_process_values_are_passed_by_reference(here):
 
 
 @pytest.mark.parametrize("processes", [False, True])
-def test_launched_workers_have_no_profiler_which_can_freeze_python(processes):
+def test_launched_workers_have_no_profiler(processes):
     with dask.config.set({"distributed.worker.profile.enabled": True}):
         with (
             DaskCluster(1, processes=processes) as cluster,

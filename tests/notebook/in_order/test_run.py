@@ -107,6 +107,14 @@ def test_exports(cells):
     assert script["workflow"].steps == (Step("a", "double", (123_456,)), Step("b", "double", (Ref("a"),)))
 
 
+def test_export_has_the_values_of_calls_inside_arguments(cells):
+    cells.begin("def settings(k): return {'depth': k}\ndef train(config): return config['depth']")
+    cells.run("scores = [train(settings(k)) for k in range(2)]", "-o run")
+    script = {"__name__": "script"}
+    exec(cells.names["run"].to_python(), script)
+    assert [step.args for step in script["workflow"].steps] == [({"depth": 0},), ({"depth": 1},)]
+
+
 def test_history_lists_the_cell(cells):
     cells.begin()
     cells.run("a = slow(1)", "first")

@@ -27,7 +27,7 @@ _RETIREMENTS = ("worker-close-gracefully", "retire-workers")
 """How the ids of the stimuli begin that remove a worker before it closes."""
 
 NO_PROFILER = {"distributed.worker.profile.enabled": False}
-"""For the workers that this package launches. Dask's profiler can freeze a process of Python 3.11: see `frames.py`."""
+"""For the workers that this package launches. Dask's profiler takes the interpreter from their steps every 10 ms."""
 
 _USED = {
     "scheduler": "client_comms client_send generation handle_worker_status_change handlers queued stream_comms "
