@@ -16,7 +16,7 @@ from __future__ import annotations
 import dis
 import functools
 import re
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from itertools import pairwise
 from types import CodeType
 from typing import NamedTuple
@@ -79,8 +79,7 @@ def _names_in(code: CodeType) -> set[str]:
     chains: dict[_Place, _Chain] = {}
     aliases: list[tuple[str, list[str]]] = []
     unplaced: tuple[str, ...] = ()
-    instructions = [each for each in dis.get_instructions(code) if each.opname != "EXTENDED_ARG"]
-    for each, following in pairwise(instructions):
+    for each, following in pairwise(_written(code)):
         start, end = _span_of(each)
         chain = chains.setdefault(start, _Chain([], []))
         if not chain.names and (each.opname in ATTRIBUTE or _WRITES.fullmatch(each.opname)):
@@ -114,6 +113,16 @@ def _names_in(code: CodeType) -> set[str]:
         if alias in found:
             found.update(names)
     return found - reset
+
+
+def _written(code: CodeType) -> Iterator[dis.Instruction]:
+    """Yield the instructions without the calls of `__enter__` and `__exit__`, which have the place of their object."""
+    managers = set()
+    for each in dis.get_instructions(code):
+        if each.opname == "LOAD_SPECIAL":
+            managers.add(each.positions)
+        if each.opname != "EXTENDED_ARG" and not (each.opname == "CALL" and each.positions in managers):
+            yield each
 
 
 def _names_of(instruction: dis.Instruction) -> tuple[str, ...]:
