@@ -94,13 +94,13 @@ class CellComparison:
         new_lines, saved_lines = _lines_in_notebook(new), _lines_in_notebook(saved)
         has_lines_in_notebook = bool(new_lines or saved_lines)
         new, saved = without_messages(new, saved, _sanitized)
-        is_in_order = any(map(_is_in_order, new))
+        is_in_order, was_in_order = (any(map(_is_in_order, each)) for each in (new, saved))
         # A step gives a warning another place than the notebook, and repeats it less.
-        if new_lines != saved_lines or is_in_order != any(map(_is_in_order, saved)):
+        if new_lines != saved_lines or is_in_order != was_in_order:
             new, saved = without_python_warnings(new), without_python_warnings(saved)
         new, new_views = self._split(new)
         saved, saved_views = self._split(saved)
-        if is_in_order and saved_views:
+        if is_in_order and not was_in_order and saved_views:
             saved_views = []
             if _count_displays(new) > _count_displays(saved):  # As steps, the cell has not displayed its value.
                 new = [output for output in new if output["output_type"] != "execute_result"]

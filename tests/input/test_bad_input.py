@@ -266,7 +266,6 @@ CELLS: dict[str, tuple[str, str]] = {
         Traceback (most recent call last):
           File "notebook cell", line 22, in report
             return train(rows)
-                   ^^^^^^^^^^^
           File "notebook cell", line 16, in train
             raise ValueError("no rows to train on")
         ValueError: no rows to train on

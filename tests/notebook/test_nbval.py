@@ -81,7 +81,7 @@ CHANGED_OUTPUTS = [
     "_ = cluster.run(Workflow([Step('b', 'twice', (8,), cache=True)]))",
     "%%mpreg_workflow\nys = [twice(x) for x in range(3)]\nzs = [twice(y) for y in ys]",
     "%%mpreg_workflow --cache\na = twice(8)",
-    "%%mpreg_workflow\nimport math\nb = twice(1)",
+    "%%mpreg_workflow --no-assign\nimport math\nb = twice(1)",
     "math",
     "%%mpreg_parallel --timeout 5\ntwice(1)",
 ]
@@ -151,6 +151,8 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     for path in Path(__file__).parent.glob("stages_by_*.ipynb"):
         shutil.copy(path, tmp_path)
     edited = nbformat.read(tmp_path / "stages_by_1_5_0.ipynb", as_version=4)
+    # A cell that assigns shows no results, and most of these edits only change those.
+    edited.cells[0].source += "\n%mpreg config assign off"
     for number, (old, new) in REAL_DIFFERENCES.items():
         assert old in edited.cells[number].source
         edited.cells[number].source = edited.cells[number].source.replace(old, new)

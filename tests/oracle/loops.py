@@ -386,7 +386,8 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
         cell = generate(seed, is_workflow=True)
         plain, seen = notebook.both_as_workflow(cell.setup, cell.text)
         how = "travelled" if seen.here < plain.here else "stayed"
-        lines = [line for run in notebook.shell.user_ns["cluster"].runs for line in run.record.cell.lines.values()]
+        cells = filter(None, (run.record.cell for run in notebook.shell.user_ns["cluster"].runs))
+        lines = [line for each in cells for line in each.lines.values()]
         how = "split" if any(line.is_stage or line.is_temporary for line in lines) else how
         named = re.findall(r"'(\w+)' (?:is not assigned|may be a view)", seen.said)
         named += re.findall(r"a function in '(\w+)' keeps", seen.said)

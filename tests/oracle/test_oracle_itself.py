@@ -17,9 +17,6 @@ from tests.oracle.values import FAMILIES
 
 VALUES = [value for _, kinds in FAMILIES.values() for value in kinds]
 
-# Generated notebooks leave their connections open, of which Python warns from 3.13.
-pytestmark = pytest.mark.filterwarnings("ignore:unclosed database:ResourceWarning")
-
 
 def test_versions_of_a_value_differ_and_equal_ones_do_not(monkeypatch):
     for value in VALUES:

@@ -45,7 +45,7 @@ from mpreg_lab.workflow.steps.wrappers import WRAPPER_CODE, user_function
 from .foreign_clients import remedy_for
 from .interrupt import interruptible
 from .loop_items import note_on_item
-from .notebook_needs import NO_DEBUGGER, is_end_of_debugger
+from .notebook_needs import NO_DEBUGGER, forget_debugger, is_end_of_debugger
 from .watch import FAILED, Work
 from .watches import Watches
 
@@ -231,6 +231,7 @@ def reportable(error: BaseException, files: Collection[str]) -> tuple[Exception,
         add_note(error, hint)
     description = failure(error)
     if is_end_of_debugger(error):  # IPython would end the cell, and show nothing.
+        forget_debugger()
         return RemoteError(NO_DEBUGGER, type_name=description.type_name).with_traceback(frames), description
     return error if isinstance(error, Exception) else _replacement(error), description
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 import traceback
 
 from mpreg_lab.values.inspection.frontend import WITHOUT_SHELL
@@ -34,8 +35,16 @@ def need_of(error: BaseException) -> str:
 
 
 def is_end_of_debugger(error: BaseException) -> bool:
-    """Return whether a debugger has quit with this exception. That of Python 3.14 exits."""
+    """Return whether a debugger has quit with this exception. That of `breakpoint()` exits."""
     return type(error).__name__ == "BdbQuit" or (isinstance(error, SystemExit) and _raising_module(error) == "pdb")
+
+
+def forget_debugger() -> None:
+    """End the debugger that has quit. pdb would reuse it, and then pass each later breakpoint in silence."""
+    pdb = sys.modules.get("pdb")
+    if pdb is not None and (last := pdb.Pdb._last_pdb_instance) is not None:
+        last.set_quit()
+        pdb.Pdb._last_pdb_instance = None
 
 
 def _raising_module(error: BaseException) -> object:

@@ -26,6 +26,7 @@ from mpreg_lab.parallel_loops.runtime.entry_points.site import Cell
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.view.summaries.statements import ObservedSteps, has_succeeded
 from mpreg_lab.workflow.record import StepState
+from mpreg_lab.workflow.steps.notices import Notice
 
 from .ahead import CallsAhead
 from .cell_run import Failure, KeptValues
@@ -73,6 +74,7 @@ class Ending(NamedTuple):
         own: The variables that its statements have assigned or changed.
         code: The code of the user's functions with which each statement has run.
         run: That of the last stretch. None: there is none.
+        notices: Those of the stretches that have left no line to the notebook.
     """
 
     value: Any
@@ -80,6 +82,7 @@ class Ending(NamedTuple):
     own: dict[str, int]
     code: dict[int, frozenset[Any]]
     run: Run | None
+    notices: Sequence[Notice]
 
 
 class OrderedCell:
@@ -118,6 +121,7 @@ class OrderedCell:
         self._code: dict[int, frozenset[Any]] = {}
         self._value: Any = None
         self._run: Run | None = None
+        self._notices: list[Notice] = []
         self._stretch: Stretch | None = None
         """The one that is running, or has failed."""
         self.observer = Observer(text.statements, reuse.left_out, None if steps is None else steps.began_at)
@@ -162,7 +166,7 @@ class OrderedCell:
                 failure.offers = finished
             report.end(loops, None if failure is None else failure.error)
         self.observer.end(None if failure is None else failure.error)
-        return Ending(None if failure else self._value, failure, self._own, self._code, self._run)
+        return Ending(None if failure else self._value, failure, self._own, self._code, self._run, self._notices)
 
     def _run_statement(self, position: int, ahead: CallsAhead, loops: Cell) -> None:
         __tracebackhide__ = True
@@ -217,7 +221,7 @@ class OrderedCell:
             raise
         if stretch is None:
             return None
-        self._stretch, self._items = stretch, None
+        self._stretch, self._items, count = stretch, None, len(stretch.positions)
         for position in stretch.positions:
             self._code[position] = code_of(self._text.nodes[position], self._variables)
             self._forget_versions(position)
@@ -231,11 +235,13 @@ class OrderedCell:
             self._note_failed_steps(stretch, observed_steps(stretch, self._text, None))
             raise
         self.observer.end_steps(observed_steps(stretch, self._text, self._variables), stretch.positions)
-        self._stretch, self._run = None, stretch.run() or self._run
+        run = stretch.run()
+        self._stretch, self._run = None, run or self._run
+        self._notices += run.notices if run is not None and len(stretch.positions) == count else ()
         self._value = self._value if stretch.value is None else stretch.value
         for position in stretch.positions:
             self._note_variables(position)
-            if self._kept is not None and (run := stretch.run()) is not None:
+            if self._kept is not None and run is not None:
                 self._kept.runs[position] = run
         return set(stretch.positions)
 

@@ -160,6 +160,7 @@ class CellInOrder:
         record.name = flags.name
         reused = [plan.warning] if plan is not None and plan.warning else []
         record.add_notices(as_notices(NoticeKind.OUTDATED, [*self.outdated, *reused]))
+        record.add_notices(ending.notices)
         self._view.note_end(record)
         if ending.failure is not None or plan is not None:
             _last_failure[:] = filter(None, [ending.failure])

@@ -191,7 +191,7 @@ AS_IN_PYTHON = {
     "semicolon": ("", "a = slow(1)\nslow(2);"),
     "magic": ("", "a = slow(1)\n%env K_OF_TEST=3\nb = slow(int(os.environ.pop('K_OF_TEST')))"),
     "exit": ("", "a = slow(1)\nraise SystemExit(3)\nb = slow(2)"),
-    "annotations": ("", "a: float = slow(1)\nb: float = slow(2)\nsorted(__annotations__)"),
+    "annotations": ("", "a: float = slow(1)\nb: float = slow(2)\na, b"),
     "only a comment": ("", "# nothing"),
 }
 

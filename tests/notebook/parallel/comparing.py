@@ -9,7 +9,7 @@ import sys
 import textwrap
 import types
 from collections.abc import Iterator
-from contextlib import chdir, contextmanager
+from contextlib import AbstractContextManager, chdir, contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from unittest import mock
@@ -192,6 +192,11 @@ class Notebook:
         plain, seen = self.both(setup, cell, flags)
         assert not seen.differences(plain), (cell, seen.differences(plain), seen.said)
         return seen
+
+
+def loops_as_steps() -> AbstractContextManager[object]:
+    """For tests of the translation: a cell does not run in order only because a slow loop would be one step."""
+    return mock.patch("mpreg_lab.notebook.workflow.paths._serial_loop", return_value=(0, ""))
 
 
 @contextmanager

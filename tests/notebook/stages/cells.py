@@ -5,7 +5,7 @@ import textwrap
 import pytest
 
 from mpreg_lab.notebook.clusters import Notebook
-from tests.notebook.parallel.comparing import open_notebook
+from tests.notebook.parallel.comparing import loops_as_steps, open_notebook
 
 SETUP = """
 import collections, contextlib, itertools, json, sqlite3, time
@@ -33,13 +33,18 @@ def pair(n):
 @pytest.fixture(scope="module", params=[pytest.param("threads", marks=pytest.mark.weekly), "processes"])
 def notebook(request, tmp_path_factory):
     start = "%mpreg start 2" + (" --processes" if request.param == "processes" else "")
-    with open_notebook(tmp_path_factory.mktemp("stages"), start) as opened:
+    with open_notebook(tmp_path_factory.mktemp("stages"), start) as opened, loops_as_steps():
         yield opened
 
 
 def last_run(notebook):
     """Return the last of `%mpreg runs`, which also has the cells that have continued in order."""
     return Notebook(notebook.shell.user_ns).runs(None)[-1]
+
+
+def last_steps(notebook):
+    """Return the last run of steps, although its cell may have continued in order."""
+    return notebook.shell.user_ns["cluster"].runs[-1]
 
 
 def fan_outs(run):

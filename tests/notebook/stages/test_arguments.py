@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
+from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, last_steps, run_cell
 from tests.notebook.stages.cells import notebook as notebook
 from tests.notebook.stages.test_invisible import STATE, computed
 
@@ -187,16 +187,16 @@ def test_an_error_keeps_its_type_after_a_seed(notebook):
     assert type(notebook.run("%%mpreg_workflow\n" + MOVED[0].format("inverse")).error) is ZeroDivisionError
 
 
-@pytest.mark.parametrize(("call", "warnings"), [("register(1, rows)", 1), ("score(len(rows))", 0)])
-def test_a_lost_change_gets_its_warning_although_the_notebook_makes_other_calls(notebook, call, warnings):
+@pytest.mark.parametrize(("call", "rows"), [("register(1, rows)", [1]), ("score(len(rows))", [])])
+def test_a_lost_change_is_repeated_although_the_notebook_makes_other_calls(notebook, call, rows):
     registering = "def register(n, rows):\n    getattr(rows, 'app' + 'end')(n)\n    return n\nrows = []\n"
     notebook.begin(SETUP + DRAWING + registering + SEED)
 
     cell = f"a = {call}\nout = np.array([noise(n) for n in months])"
-    run = run_cell(notebook, cell, "--assign")
+    run_cell(notebook, cell, "--assign")
 
-    assert run.record.steps["a"].status == "reused"
-    assert sum("rows" in notice.text for notice in run.record.notices) == warnings
+    assert last_steps(notebook).record.steps["a"].status == "reused"
+    assert notebook.shell.user_ns["rows"] == rows
 
 
 @pytest.mark.parametrize(

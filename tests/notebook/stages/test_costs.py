@@ -18,7 +18,7 @@ from mpreg_lab.stages.shared_inputs import SharedInputs
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.pickles import have_equal_values, pickle_of
 from tests.notebook.parallel.comparing import open_notebook
-from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, run_cell
+from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_run, last_steps, run_cell
 from tests.thresholds import override
 
 ITEMS, NODES = 12, 2
@@ -220,8 +220,9 @@ def test_a_change_by_a_late_item_is_found_and_nothing_wrong_is_cached(notebook, 
         seen = notebook.run(f"%%mpreg_workflow {flags}\nout = {{}}\nfor n in items:\n out[n] = late(value, n)")
 
         assert list(last_run(notebook)["out"].values()) == [1] * 9 + [2] * 3
-        assert fan_outs(last_run(notebook)) == {"late(value, n)": ITEMS}
-        assert flags or "has changed 'value'" in seen.printed
+        assert fan_outs(last_steps(notebook)) == {"late(value, n)": ITEMS}
+        assert flags or "has changed a copy of 'value'" in seen.printed
+        notebook.run(f"value = {value}")
 
 
 @pytest.mark.parametrize(

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_lab.errors import RunError
 from mpreg_lab.notebook.output import cell_stages
 from mpreg_lab.stages import splitter
 from mpreg_lab.stages.failures import is_computed
@@ -320,12 +321,16 @@ def test_the_notebook_makes_the_calls_that_need_its_state_and_says_so(notebook, 
 
 
 @pytest.mark.parametrize("notebook", ["processes"], indirect=True)
-def test_a_detached_cell_makes_calls_that_change_an_object_in_order_on_a_node(notebook):
+def test_a_detached_cell_whose_calls_change_a_variable_assigns_nothing(notebook):
     notebook.begin(SETUP + STATE)
 
     run = run_cell(notebook, "out = largest([noted(n) for n in months])", "--detach")
 
-    assert run.wait()["out"] == 3
+    notebook.run("%mpreg wait")
+
+    assert "out" not in notebook.shell.user_ns
+    with pytest.raises(RunError, match="has changed 'seen'"):
+        run["out"]
 
 
 @pytest.mark.parametrize("flags", ["", "--cache"])

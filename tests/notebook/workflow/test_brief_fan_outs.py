@@ -85,8 +85,9 @@ def test_the_variables_of_the_function_are_not_read_for_each_item(shell, log):
 def test_a_late_item_that_changes_something_or_fails_is_noticed(shell, log):
     _, text = said(shell, "out = [spoil_late(data, n) for n in range(N)]")
     assert "'data'" in text
-    assert shell.ev("out") == [None if n == COUNT - 7 else 1.0 for n in range(COUNT)]
-    assert np.array_equal(shell.ev("data"), np.arange(6.0))
+    assert shell.ev("out") == [1.0] * (COUNT - 7) + [None] + [0.0] * 6
+    assert not shell.ev("data").any()
+    shell.user_ns["data"] = np.arange(6.0)
 
     _, text = said(shell, "out = [note_late(data, n) for n in range(N)]")
     assert "'seen'" in text or shell.ev("seen") == [COUNT - 7]

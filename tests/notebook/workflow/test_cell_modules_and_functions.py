@@ -2,7 +2,7 @@
 
 import pytest
 
-from tests.notebook.parallel.comparing import open_notebook
+from tests.notebook.parallel.comparing import loops_as_steps, open_notebook
 
 MODULE = "from tests.oracle.reservoir import reset\nLIMITS, outflow, _ = reset()"
 
@@ -31,7 +31,8 @@ def test_without_assign_a_message_says_that_the_module_does_not_see_the_change(n
 
 def test_a_function_of_a_step_reads_the_variables_of_the_notebook(notebook):
     cell = "for i in range(3):\n  def shifted(v: int, by=1):\n    'Add.'\n    return slow(0) + v + i + by\n  shifted(1)"
-    _, seen = notebook.both_as_workflow("", cell)
+    with loops_as_steps():
+        _, seen = notebook.both_as_workflow("", cell)
 
     notebook.run("i = 10")
 

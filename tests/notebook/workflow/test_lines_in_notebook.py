@@ -373,7 +373,7 @@ def test_an_error_below_the_steps_is_raised_and_drawn(notebook):
 @pytest.mark.parametrize("notebook", ["2 --processes"], indirect=True)
 def test_a_slow_loop_that_would_be_one_step_is_parallel_beside_a_line_with_options(notebook):
     run(notebook, "def slow(n):\n    time.sleep(0.1)\n    return os.getpid()")
-    loop = "for n in range(k * k):\n    try:\n        pids.add(slow(n))\n    except ValueError:\n        break"
+    loop = "for n in range(k * k):\n    try:\n        pids.add(slow(n))\n    except ValueError:\n        pass"
 
     execute(notebook, f"k = square(2) | retries(1)\npids = set()\n{loop}")
 

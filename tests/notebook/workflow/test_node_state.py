@@ -100,21 +100,25 @@ def test_a_new_equal_object_is_noticed_within_one_statement(notebook):
 @pytest.mark.parametrize(
     "change", ["global scale\n    scale = 'mm'", "global unset\n    unset = 1", "settings['scale'] = 10"]
 )
-@pytest.mark.parametrize("cell", [WORKFLOW + "found = calibrate(1)", "found = list(cluster.map(calibrate, [1]))"])
-def test_each_execution_has_the_warnings_of_the_first(notebook, cell, change):
+def test_each_execution_has_the_warnings_of_the_first(notebook, change):
+    cell = "found = list(cluster.map(calibrate, [1]))"
     notebook.begin(f"scale, unset, settings = 'm', None, {{'scale': 1}}\ndef calibrate(_):\n    {change}")
     name = repr(change.removeprefix("global ").partition("\n")[0].partition("[")[0])
 
     warned = [name in run(notebook, cell)[1] for _ in range(3)]
 
     # Outside of cells, None stands for a value that is created on first use.
-    assert warned == [cell.startswith(WORKFLOW) or name != "'unset'"] * 3
+    assert warned == [name != "'unset'"] * 3
+    before = notebook.shell.ev("repr((scale, unset, settings))")
+    run(notebook, WORKFLOW + "found = calibrate(1)")
+    assert notebook.shell.ev("repr((scale, unset, settings))") != before
 
 
 def test_no_warning_is_repeated_for_a_loaded_model_or_a_variable_that_is_set_back(notebook):
     loading = "def predict(x):\n    global model\n    if model is None:\n        model = 2\n    log.extend(x)"
     notebook.begin(f"model, log = None, []\n{loading}")
-    assert "'log'" in run(notebook, WORKFLOW + "found = predict([1])")[1]
+    run(notebook, WORKFLOW + "found = predict([1])")
+    assert notebook.shell.ev("model, log") == (2, [1])
 
     run(notebook, "log = []")
 

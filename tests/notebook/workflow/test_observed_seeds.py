@@ -4,7 +4,7 @@ import sys
 
 import pytest
 
-from tests.notebook.parallel.comparing import open_notebook
+from tests.notebook.parallel.comparing import loops_as_steps, open_notebook
 
 # The magics do not read the code of installed packages, and none of these names suggests a seed or a draw.
 LIBRARY = """
@@ -91,7 +91,8 @@ SAME_IN_WORKFLOW = {
 def test_a_workflow_cell_has_the_numbers_of_python(notebook, case):
     earlier, cell = SAME_IN_WORKFLOW[case]
 
-    plain, seen = notebook.both_as_workflow(SET_UP + earlier, cell)
+    with loops_as_steps():
+        plain, seen = notebook.both_as_workflow(SET_UP + earlier, cell)
 
     assert seen.differences(plain) == []
     assert seen.here == 0

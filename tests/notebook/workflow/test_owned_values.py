@@ -86,12 +86,11 @@ def hooked(data):
     return unseen(data[-1][0], data)
 """
 SEEN_BY_OTHERS = {
-    "first = lists(SIZE)\ndata = unseen(len, first)\ndata = spoiled(data)": "a copy of 'first'",
-    "data = lists(SIZE)\nhead = operator.getitem(data, 0)\ndata = spoiled(data)": "a copy of 'head'",
-    "data = unseen(len, outside)\ndata = unseen(len, data)\ndata = spoiled(data)": "a copy of 'outside'",
-    "first = marked(SIZE)\ndata = spoiled(first)": "a copy of 'first'",
-    "data = with_hook(SIZE)\ndata = hooked(data)": "'calls'",
-    "data = with_hook(SIZE) | retries(1)\ndata = hooked(data)": "'calls'",
+    "first = lists(SIZE)\ndata = unseen(len, first)\ndata = spoiled(data)": "first",
+    "data = lists(SIZE)\nhead = operator.getitem(data, 0)\ndata = spoiled(data)": "head",
+    "data = unseen(len, outside)\ndata = unseen(len, data)\ndata = spoiled(data)": "outside",
+    "first = marked(SIZE)\ndata = spoiled(first)": "first['tags'][0]",
+    "data = with_hook(SIZE)\ndata = hooked(data)": "calls",
 }
 
 
@@ -109,7 +108,15 @@ def test_owning_a_value_changes_no_version_and_hides_no_change(shell):
             assert [len(done[name]["tags"][0]) for name in ("data (1)", "data (2)", "data")] == [1, 2, 3]
             assert done.rerun(from_step="data")["data"]["tags"][0] == [0, "spoiled", "spoiled"]
         for cell, changed in SEEN_BY_OTHERS.items():
-            assert f"has changed {changed}" in printed(shell, magic + cell), (size, cell)
+            found = []
+            for first_line in ("", magic):
+                run(shell, "outside, calls = lists(SIZE), []")
+                run(shell, first_line + cell)
+                found.append(shell.ev(f"repr({changed})"))
+            assert found[0] == found[1], (size, cell)
+        assert "has changed 'calls'" in printed(
+            shell, f"{magic}data = with_hook(SIZE) | retries(1)\ndata = hooked(data)"
+        )
 
     run(shell, magic + "data = marked(SIZE)\ndata['size'] = 1\ndata = with_marks(data)")
     assert shell.user_ns["data"]["is_same"].all()

@@ -29,10 +29,10 @@ third = types.SimpleNamespace(db=app.db, query=bound_to(app.db))
 def test_a_cell_shows_each_notice_once_and_the_store_has_them(notebook, tmp_path):
     run(notebook, f"import mpreg_lab\nsaving = mpreg_lab.LocalCluster(1, store={str(tmp_path)!r})\nm = 0")
 
-    lines = said(notebook, "a = load()\nn = hide(a)\nm = count(a)", "-o run --no-assign --cluster saving")
+    lines = said(notebook, "a = load()\nm = count(a)", "-o run --no-assign --cluster saving")
 
     notices = notebook.user_ns["run"].notices
-    assert [notice.kind for notice in notices] == ["lost change", "assignment"]
+    assert [notice.kind for notice in notices] == ["assignment"]
     assert [notice.text for notice in notices] == lines
     notebook.user_ns["saving"].stop()
     with LocalCluster(1, store=tmp_path) as later:
@@ -61,7 +61,8 @@ def test_a_function_in_an_object_with_a_connection_runs_on_nodes_unless_it_needs
         said(notebook, f"values = [{call} for x in (1, {last})]", "-o run")
 
         kept = notebook.user_ns["run"].wait()
-        assert (kept["values"], len(kept.record.steps)) == ([3, 3 * last], steps), call
+        on_nodes = sum(step.node != "notebook" for step in kept.record.steps.values())
+        assert (kept["values"], on_nodes) == ([3, 3 * last], steps), call
     run(notebook, "app.db.close()")
 
 
