@@ -18,7 +18,7 @@ PROGRAMS = {
     "draws": (
         "import random\nkept_N = {'rng': random.Random(1)}\ndef work_N(item): return kept_N['rng'].random()",
         "draws from a random generator in 'kept_N'",
-        ALL,
+        ALL - {"workflow_cell"},  # The notebook repeats the line.
     ),
     "ended seeds": (
         "import random\ndef work_N(item): return random.random()",

@@ -109,6 +109,7 @@ class EndedCell:
         show_rerun: The same as a magic does it, with a view and a variable for the run.
         to_workflow: Translates the cell into steps, given whether its loops may get stages.
         failed_steps: The positions of the stretch that has failed.
+        runs: Return those of its stretches, as long as they exist.
         is_private: Whether its variables are not the notebook's, because it has `--no-assign`.
         successor: Its rerun. None: it has had none.
     """
@@ -127,6 +128,7 @@ class EndedCell:
     to_workflow: Callable[[bool], Workflow]
     is_plain: bool = False
     failed_steps: Sequence[int] = ()
+    runs: Sequence[Callable[[], Run | None]] = ()
     is_private: bool = False
     successor: EndedCell | None = None
     _run: Callable[[], CellRun | None] = lambda: None
@@ -151,6 +153,8 @@ class EndedCell:
             return False
         if id(self.variables.get(name, ABSENT)) != self.addresses[name]:
             return True
+        if name not in self.variables:
+            return False
         # A new object can have the address of an old one.
         lineage = cell_names(self.variables).lineage
         lineage.read_log()
@@ -436,13 +440,23 @@ class CellRun(ObservedRun):
 
     @property
     def workflow(self) -> Workflow:
-        """The cell as steps, with the present values of its variables, as `--dry-run` shows it."""
-        return self._ended.to_workflow(True)
+        """The cell as steps, with the present values of its variables, as `--dry-run` shows it.
+
+        If only one stretch of its lines were steps, it has these.
+        """
+        run = self._only_run()
+        return self._ended.to_workflow(True) if run is None else run.workflow
+
+    def _only_run(self) -> Run | None:
+        runs = self._ended.runs
+        return runs[0]() if len(runs) == 1 else None
 
     def to_python(self, path: str | PathLike[str] | None = None) -> str:
         """Return a Python script that runs the lines of the cell as steps. See `Run.to_python`."""
         from mpreg_lab.cells.workflows.export import python_script
 
+        if (run := self._only_run()) is not None:
+            return run.to_python(path)
         try:
             text = python_script(self.workflow, [])
         except WorkflowError:  # A script needs the values of the calls inside arguments.

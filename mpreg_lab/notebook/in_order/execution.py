@@ -31,7 +31,7 @@ from mpreg_lab.workflow.steps.notices import Notice
 from .ahead import CallsAhead
 from .cell_run import Failure, KeptValues
 from .cell_text import CellText
-from .rerunning import FinishedItems
+from .rerunning import FinishedItems, digest_of_inputs
 from .stopping import Stopper
 from .stretch import StepLines, Stretch
 from .sweeps import with_flat_loops
@@ -73,7 +73,7 @@ class Ending(NamedTuple):
         failure: None if it has succeeded.
         own: The variables that its statements have assigned or changed.
         code: The code of the user's functions with which each statement has run.
-        run: That of the last stretch. None: there is none.
+        runs: Those of its stretches.
         notices: Those of the stretches that have left no line to the notebook.
     """
 
@@ -81,7 +81,7 @@ class Ending(NamedTuple):
     failure: Failure | None
     own: dict[str, int]
     code: dict[int, frozenset[Any]]
-    run: Run | None
+    runs: Sequence[Run]
     notices: Sequence[Notice]
 
 
@@ -120,7 +120,7 @@ class OrderedCell:
         self._own: dict[str, int] = {}
         self._code: dict[int, frozenset[Any]] = {}
         self._value: Any = None
-        self._run: Run | None = None
+        self._runs: list[Run] = []
         self._notices: list[Notice] = []
         self._stretch: Stretch | None = None
         """The one that is running, or has failed."""
@@ -166,7 +166,7 @@ class OrderedCell:
                 failure.offers = finished
             report.end(loops, None if failure is None else failure.error)
         self.observer.end(None if failure is None else failure.error)
-        return Ending(None if failure else self._value, failure, self._own, self._code, self._run, self._notices)
+        return Ending(None if failure else self._value, failure, self._own, self._code, self._runs, self._notices)
 
     def _run_statement(self, position: int, ahead: CallsAhead, loops: Cell) -> None:
         __tracebackhide__ = True
@@ -236,7 +236,8 @@ class OrderedCell:
             raise
         self.observer.end_steps(observed_steps(stretch, self._text, self._variables), stretch.positions)
         run = stretch.run()
-        self._stretch, self._run = None, run or self._run
+        self._stretch = None
+        self._runs += filter(None, [run])
         self._notices += run.notices if run is not None and len(stretch.positions) == count else ()
         self._value = self._value if stretch.value is None else stretch.value
         for position in stretch.positions:
@@ -253,6 +254,8 @@ class OrderedCell:
         failed = unfinished[0] if unfinished else positions[-1]
         done = [at for at in positions if at < failed and observed is not None]
         self.observer.end_steps(observed, done, failed)
+        self._runs += filter(None, [stretch.run()])
+        stretch.inputs = digest_of_inputs([text.statements[at] for at in positions], self._variables)
         # Steps assign no variable that a line below the failure would have assigned again.
         lacking = {name for at in positions if at not in done for name in text.variables_of(at)}
         for position in done:

@@ -182,6 +182,7 @@ class CellInOrder:
             self.to_workflow,
             is_plain=flags.notebook.plain,
             failed_steps=() if stretch is None else stretch.positions,
+            runs=[weakref.ref(each) for each in ending.runs],
             is_private=self._variables is not notebook,
         )
         if earlier is not None:
@@ -199,8 +200,8 @@ class CellInOrder:
             values |= {} if ended.is_private else {flags.out: run}
         imported = {name for name in own if name not in record.writers and not _is_defined(values.get(name))}
         outcome = Outcome(names=own, values=values, imported=imported)
-        names = cell_names(notebook)
-        names.add_values(BuiltCell(outcome, not ended.is_private, None, execution, [], []), ending.run)
+        names, last = cell_names(notebook), ending.runs[-1] if ending.runs and ending.failure is None else None
+        names.add_values(BuiltCell(outcome, not ended.is_private, None, execution, [], []), last)
         execution.cell.record = record
         names.update()
         show_alerts()

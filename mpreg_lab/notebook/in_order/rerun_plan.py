@@ -14,7 +14,17 @@ from mpreg_lab.workflow.record import StepState, StepStatus
 
 from .cell_run import ABSENT, CellRun, EndedCell, KeptValues, RerunRequest
 from .execution import Reuse
-from .rerunning import can_continue, half_changed, positions_to_repeat, repeats_writes
+from .rerunning import (
+    can_continue,
+    digest_of_inputs,
+    half_changed,
+    has_written_in_loop,
+    lines_from_seed,
+    positions_to_repeat,
+    repeats_writes,
+    used_iterators,
+)
+from .stretch import Stretch
 from .timings import code_of
 
 
@@ -74,15 +84,16 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
     asked = _asked_for(run, request, done, outdated)
 
     failure = ended.failure()
-    items = None if failure is None else failure.items
     reuses_calls = failure is not None and (request.from_failed or request.from_outdated)
-    stretch = failure.stretch if failure is not None and reuses_calls and failure.run is not None else None
-    if stretch is not None and (min(asked) < stretch.positions[0] or _has_newer(ended, stretch.positions)):
-        stretch = None
+    stretch = _continued_stretch(ended, asked) if reuses_calls else None
+    if stretch is None:  # Steps take their seeds along.
+        asked |= lines_from_seed(text.nodes, asked, variables)
     # A run that continues still has the inputs of its steps.
-    written = {at: set(text.statements[at].writes) for at in (succeeded if stretch is None else done)}
-    if ended.failed_steps:
-        failed = None  # Steps work on copies.
+    written = {at: _used_up(ended, at) | {*text.statements[at].writes} for at in (done if stretch else succeeded)}
+    items = None if failure is None else failure.items
+    if ended.failed_steps:  # Steps work on copies, but the notebook reads their items.
+        failed = None
+        written |= {at: _used_up(ended, at) for at in ended.failed_steps if stretch is None and at not in written}
     if failed is not None:
         node = text.nodes[failed]
         is_first = min(asked, default=-1) == failed and not (
@@ -90,17 +101,13 @@ def plan_rerun(run: CellRun, request: RerunRequest) -> RerunPlan:
         )
         if failure is None or items is None or not (is_first and can_continue(node, items, failure.line, variables)):
             items = None
-            written[failed] = half_changed(node, variables)
+            written[failed] = half_changed(node, variables) | _used_up(ended, failed)
     positions = positions_to_repeat(text.nodes, text.statements, asked, written)
-    is_restarted = failed is not None and items is None and isinstance(text.nodes[failed], ast.For | ast.While)
-    for at in positions if request.from_failed else ():
-        if (at in written.keys() - {failed} or (at == failed and is_restarted)) and repeats_writes(
-            text.nodes[at], variables
-        ):
-            raise WorkflowError(
-                f"the cell cannot continue without repeating line {text.nodes[at].lineno}, which writes to a file, a "
-                "database or a service. To repeat that too, run the cell again"
-            )
+    while stretch is None and (seeded := lines_from_seed(text.nodes, positions, variables) - {*positions}):
+        positions = positions_to_repeat(text.nodes, text.statements, {*positions, *seeded}, written)
+    if request.from_failed:
+        repeated = [at for at in positions if at in succeeded and at in written]
+        _refuse_second_writes(ended, repeated, failed if items is None else None)
 
     values = KeptValues({name: run[name] for name in ended.own if run._has_value(name)})
     if run._kept is not None:
@@ -137,8 +144,32 @@ def _is_edited(ended: EndedCell, position: int) -> bool:
     return code_of(ended.text.nodes[position], ended.variables) != ended.code.get(position)
 
 
-def _has_newer(ended: EndedCell, positions: list[int]) -> bool:
-    return any(ended.is_replaced(name) for at in positions for name in ended.text.statements[at].writes)
+def _continued_stretch(ended: EndedCell, asked: set[int]) -> Stretch | None:
+    """Return the steps that have failed, if their run can go on, because their variables are as it has left them."""
+    failure = ended.failure()
+    if failure is None or failure.run is None or (stretch := failure.stretch) is None:
+        return None
+    statements = [ended.text.statements[at] for at in stretch.positions]
+    if min(asked) < stretch.positions[0] or any(ended.is_replaced(name) for each in statements for name in each.writes):
+        return None
+    return stretch if stretch.inputs and stretch.inputs == digest_of_inputs(statements, ended.variables) else None
+
+
+def _used_up(ended: EndedCell, position: int) -> set[str]:
+    return used_iterators(ended.text.nodes[position], ended.text.statements[position], ended.variables)
+
+
+def _refuse_second_writes(ended: EndedCell, done: list[int], failed: int | None) -> None:
+    """Raise if statements that have succeeded would write again, or the finished iterations of one that has failed."""
+    nodes, variables, failure = ended.text.nodes, ended.variables, ended.failure()
+    writing = [at for at in done if repeats_writes(nodes[at], variables)]
+    if failed is not None and has_written_in_loop(nodes[failed], failure.error if failure else Exception(), variables):
+        writing.append(failed)
+    if writing:
+        raise WorkflowError(
+            f"the cell cannot continue without repeating line {nodes[writing[0]].lineno}, which writes to a file, a "
+            "database or a service. To repeat that too, run the cell again"
+        )
 
 
 def _newer_variables(ended: EndedCell, positions: list[int], values: KeptValues) -> frozenset[str]:

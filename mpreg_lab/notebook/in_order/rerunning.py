@@ -15,15 +15,20 @@ has failed before its iteration changed anything continues at that item instead.
 from __future__ import annotations
 
 import ast
+import dis
+import traceback
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import dataclass
+from io import IOBase
 from itertools import islice
+from types import FunctionType, ModuleType
 from typing import Any
 
+from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import Trait, reach
 from mpreg_lab.cells.reading.survey import FILES, Facts, Surveyor
-from mpreg_lab.cells.reading.trees import assignment, at
+from mpreg_lab.cells.reading.trees import Comprehension, assignment, at, load
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.libraries import conventions
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader
@@ -116,6 +121,56 @@ def repeats_writes(node: ast.stmt, variables: dict[str, Any]) -> bool:
         return reading.writes(node)
 
 
+def used_iterators(node: ast.stmt, statement: Statement, variables: dict[str, Any]) -> set[str]:
+    """Return the variables that a statement may have read to some point, such as a file or a cursor."""
+    restarted = {
+        each.value.id
+        for each in ast.walk(node)
+        if isinstance(each, ast.Attribute) and isinstance(each.value, ast.Name) and each.attr.startswith("execute")
+    }
+    values = {name: variables[name] for name in (statement.reads - restarted) & variables.keys()}
+    found = {name for name, value in values.items() if issubclass(type(value), Iterator)}
+    files = {name for name in found if isinstance(values[name], IOBase)}
+    return found - {name for name in files if "r" not in str(getattr(values[name], "mode", "r"))}
+
+
+def has_written_in_loop(node: ast.stmt, error: BaseException, variables: dict[str, Any]) -> bool:
+    """Whether a statement has failed in the middle of a loop that writes, its own or that of a function."""
+    if any(isinstance(each, ast.For | ast.While | Comprehension) for each in ast.walk(node)):
+        return repeats_writes(node, variables)
+    # By name, because the engine of loops runs a rewritten copy of a function.
+    running = {frame.f_code.co_name for frame, _ in traceback.walk_tb(error.__traceback__)}
+    for name, value in list(variables.items()):
+        if type(value) is FunctionType and value.__name__ in running:
+            has_loop = any(each.opname == "JUMP_BACKWARD" for each in dis.get_instructions(value))
+            if has_loop and repeats_writes(at(node, ast.Expr(ast.Call(load(name), [], []))), variables):
+                return True
+    return False
+
+
+def lines_from_seed(nodes: Sequence[ast.stmt], repeated: Collection[int], variables: dict[str, Any]) -> set[int]:
+    """Return the statements that must run too, so that some draw the numbers which follow a seed of the cell."""
+    with closing(_Reading(variables)) as reading:
+        acts = [reading.acts(node) for node in nodes]
+    drawing = [position for position, each in enumerate(acts) if Act.DRAWS in each or Act.SEEDS in each]
+    first = min((position for position in repeated if Act.DRAWS in acts[position]), default=0)
+    seeds = [position for position in range(first) if Act.SEEDS in acts[position]]
+    return {position for position in drawing if seeds and position >= seeds[0]}
+
+
+def digest_of_inputs(statements: Sequence[Statement], variables: dict[str, Any]) -> bytes | None:
+    """Return the digest of the data that some statements read. None: it is not known."""
+    names = sorted({name for each in statements for name in each.reads} & variables.keys())
+    data = {
+        name: variables[name] for name in names if not isinstance(variables[name], FunctionType | ModuleType | type)
+    }
+    try:
+        found = fingerprint(data)
+    except Exception:  # noqa: BLE001  # It runs code of the values' classes.
+        return None
+    return None if found.unknown else found.digest
+
+
 class _Reading:
     def __init__(self, variables: dict[str, Any]) -> None:
         self._variables = variables
@@ -138,6 +193,12 @@ class _Reading:
         changed = {name for name in names if not changes.isdisjoint(reach(self._surveyor.variable(name)))}
         changed -= AccessReader(self._variables, self._variables, [node]).of(node).fits
         return changed | (names & {*facts.effects.assigns, *facts.effects.unmentioned})
+
+    def acts(self, node: ast.stmt) -> Collection[Act]:
+        try:
+            return self._surveyor.survey(node).effects.acts
+        except Exception:  # noqa: BLE001  # It looks at the user's values, and knows only some code.
+            return (Act.DRAWS,)
 
     def writes(self, node: ast.stmt) -> bool:
         facts = self._facts(node)

@@ -25,6 +25,7 @@ class Stretch:
         run: Returns its run. None: that has not begun, or it has no steps.
         lines: The first lines of the statements of each step and fan-out.
         failed_line: The line that has failed, if the record of the run does not show it.
+        inputs: After a failure, the digest of the data that its statements read. None: it is not known.
         value: That of the cell's last line, if it is among these and has not been shown.
     """
 
@@ -32,6 +33,7 @@ class Stretch:
     run: Callable[[], Run | None] = lambda: None
     lines: Mapping[str, Sequence[int]] = field(default_factory=dict)
     failed_line: int | None = None
+    inputs: bytes | None = None
     value: Any = None
 
 

@@ -243,9 +243,10 @@ class CellNames:
         """Note that a run has started again, alone or with the other lines. Has no effect unless it has a cell."""
         if first in self._cells:
             self._cells[first].resumption = None
-            if not is_whole_cell and (text := first._rerun_warning()):
-                terminal.warn(text)
-            self._note_newer_since(self._cells[first])
+            if not is_whole_cell:  # Otherwise, the cell has made sure that no variable is newer.
+                if text := first._rerun_warning():
+                    terminal.warn(text)
+                self._note_newer_since(self._cells[first])
             self.lineage.follow_rerun(first, rerun, self._cells[first].outcome)
             self._add(self._cells[first], rerun)
 

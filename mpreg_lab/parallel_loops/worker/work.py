@@ -14,6 +14,7 @@ from mpreg_lab import runtime
 from mpreg_lab.effects import Effects
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import LoopBatch
+from mpreg_lab.engine.calling.notebook_needs import forget_debugger, is_end_of_debugger
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.library_follower import in_earlier_plan
@@ -337,6 +338,8 @@ class _Running:
             self._work(recorder)
         except (Exception, SystemExit, NeedsNotebook) as error:  # noqa: BLE001  # The notebook raises it when its turn has come.
             self._of_failed = dict(self._scope)
+            if is_end_of_debugger(error):
+                forget_debugger()
             return error
         finally:
             self._times_s.append(runtime.monotonic() - began_s)

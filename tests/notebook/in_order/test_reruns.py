@@ -1,5 +1,7 @@
 """A rerun continues at the failed line, runs the rest of the cell once, and overwrites no newer variable."""
 
+import gc
+import random
 import re
 
 import pytest
@@ -118,3 +120,42 @@ def test_line_whose_input_is_gone_is_refused(cells):
     with pytest.raises(WorkflowError, match="'n'"):
         cells.names["run"].rerun(from_step="n")
     assert cells.names["n"] == 2
+
+
+@pytest.mark.filterwarnings("ignore:unclosed file")  # The failed execution has left it open, as Python does.
+@pytest.mark.parametrize("items", ["open('in.txt')", "iter(['1', '2', '3'])", "(line for line in '123')"])
+def test_iterator_that_the_failed_line_has_read_is_made_anew(cells, items):
+    setup = "import pathlib\npathlib.Path('in.txt').write_text('1\\n2\\n3')"
+    seen = repaired(cells, f"lines = {items}\nout = [check(int(each)) for each in lines]", setup)
+    assert (seen.error, cells.names["out"]) == (None, list(map(cells.names["slow"], (1, 2, 3))))
+    cells.plain("getattr(lines, 'close', int)()")
+    cells.run("1 / 0")  # The last failure keeps the first file.
+    gc.collect()
+
+
+def test_numbers_follow_the_seed_of_the_cell(cells):
+    setup = "import random\ndef draw(x): return random.random(), check(x)"
+    repaired(cells, "random.seed(4)\nout = [draw(x)[0] for x in (1, 2, 3)]", setup)
+    expected = random.Random(4)
+    random.seed()
+    assert cells.names["out"] == [expected.random() for _ in range(3)]
+
+
+def test_variable_that_was_deleted_before_the_cell_is_assigned(cells):
+    cells.begin(BROKEN)
+    cells.plain("a = 0")
+    cells.plain("del a")
+    cells.run("a = check(2)")
+    cells.plain("is_broken = False")
+    cells.notebook.run(RERUN)
+    assert cells.names["a"] == cells.names["slow"](2)
+
+
+def test_function_that_has_failed_in_a_loop_of_writes_is_not_called_again(cells):
+    setup = "def log(xs):\n    for x in xs:\n        with open('log.txt', 'a') as file: print(check(x), file=file)"
+    assert isinstance(repaired(cells, "log([1, 2])", setup).error, WorkflowError)
+
+
+def test_write_whose_argument_has_failed_is_made(cells):
+    setup = "import pathlib\ndef total(xs):\n    for x in xs: check(x)\n    return 'all'"
+    assert repaired(cells, "pathlib.Path('out.txt').write_text(total([1, 2]))", setup).value == "int 3"

@@ -86,6 +86,7 @@ def test_each_entrance_names_the_remedy(shown, function, remedy):
         assert remedy in shown(cell), cell
     # A loop receives its functions as arguments. If these cannot be sent, the notebook runs it.
     in_loop = "runs in the notebook up to line 3" if function in ("command", "timed") else remedy
+    in_loop = ")traces()" if function == "traces" else in_loop  # The loop runs in order, and stops in the notebook.
     assert in_loop in shown(f"%%mpreg_workflow --plain\nfor n in (1, 2):\n    print({function}(n))")
 
 

@@ -356,6 +356,25 @@ def test_a_rerun_of_steps_saves_the_cells_value_and_keeps_a_newer_variable(noteb
     assert run(notebook, "store.saved, x") == ([1], "newer")
 
 
+@pytest.mark.parametrize(("repair", "saved"), [("def step(n): return 7", [0, 7]), ("rows[0] = 2", [2, 3])])
+def test_a_rerun_of_steps_changes_a_variable_from_above_and_sees_a_repaired_input(notebook, repair, saved):
+    run(notebook, "def step(n): return 6 // n")
+    with pytest.raises(ZeroDivisionError):
+        execute(notebook, "rows = [store.save(0) - 1]\nrows = [*rows, step(rows[0])] | retries(1)\nstore.save(rows)")
+    notebook.run_cell(repair, store_history=True)
+
+    notebook.run_cell("%mpreg rerun --from-failed").raise_error()
+
+    assert run(notebook, "store.saved") == [0, saved]
+
+
+def test_the_steps_of_a_cell_that_needs_the_notebook_can_be_exported(notebook):
+    execute(notebook, "x = square(2)\nstore.save(x)")
+
+    assert [step.name for step in notebook.user_ns["run"].workflow.steps] == ["x"]
+    assert "square" in notebook.user_ns["run"].to_python()
+
+
 def test_the_value_of_on_error_reaches_the_lines_below_and_the_run(notebook):
     execute(notebook, "x = square(None) | on_error(0)\nstore.save(x)")
 

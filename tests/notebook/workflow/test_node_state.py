@@ -109,9 +109,15 @@ def test_each_execution_has_the_warnings_of_the_first(notebook, change):
 
     # Outside of cells, None stands for a value that is created on first use.
     assert warned == [name != "'unset'"] * 3
-    before = notebook.shell.ev("repr((scale, unset, settings))")
-    run(notebook, WORKFLOW + "found = calibrate(1)")
-    assert notebook.shell.ev("repr((scale, unset, settings))") != before
+
+
+@pytest.mark.parametrize("change", ["global scale\n    scale = 'mm'", "global scale\n    scale = 1"])
+def test_each_execution_of_a_cell_changes_the_variable(notebook, change):
+    notebook.begin(f"def calibrate(_):\n    {change}")
+    for before in ("'m'", "None", "'m'"):
+        run(notebook, f"scale = {before}")
+        run(notebook, WORKFLOW + "found = calibrate(1)")
+        assert notebook.shell.ev("scale") in ("mm", 1)
 
 
 def test_no_warning_is_repeated_for_a_loaded_model_or_a_variable_that_is_set_back(notebook):

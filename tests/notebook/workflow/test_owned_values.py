@@ -1,6 +1,7 @@
 """A line that replaces a value owns it."""
 
 import os
+import re
 from collections import Counter
 
 import pytest
@@ -90,7 +91,6 @@ SEEN_BY_OTHERS = {
     "data = lists(SIZE)\nhead = operator.getitem(data, 0)\ndata = spoiled(data)": "head",
     "data = unseen(len, outside)\ndata = unseen(len, data)\ndata = spoiled(data)": "outside",
     "first = marked(SIZE)\ndata = spoiled(first)": "first['tags'][0]",
-    "data = with_hook(SIZE)\ndata = hooked(data)": "calls",
 }
 
 
@@ -114,9 +114,9 @@ def test_owning_a_value_changes_no_version_and_hides_no_change(shell):
                 run(shell, first_line + cell)
                 found.append(shell.ev(f"repr({changed})"))
             assert found[0] == found[1], (size, cell)
-        assert "has changed 'calls'" in printed(
-            shell, f"{magic}data = with_hook(SIZE) | retries(1)\ndata = hooked(data)"
-        )
+        for option in ("", " | retries(1)"):
+            said = printed(shell, f"{magic}data = with_hook(SIZE){option}\ndata = hooked(data)")
+            assert re.search("has changed (a copy of )?'calls'", said)
 
     run(shell, magic + "data = marked(SIZE)\ndata['size'] = 1\ndata = with_marks(data)")
     assert shell.user_ns["data"]["is_same"].all()
