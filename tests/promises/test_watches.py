@@ -64,8 +64,8 @@ class Connection:
     def execute(self): ...
     def fetchall(self): return []
 connection = Connection()
-_both = threading.Barrier(2)
-def meet(): _both.wait(60)
+# A barrier of this module would count as a changed variable, and a cell would repeat its items one after another.
+def meet(): vars(threading).setdefault(__name__, threading.Barrier(2)).wait(60)
 """
 SEEDED = "import numpy as np\nnp.random.seed(5)\ndef number(): return np.random.random()"
 """Not `random`, which would keep this seed on the node for the other tests."""

@@ -140,7 +140,7 @@ class Observer:
     def play(self, client: Client, batch: Batch) -> None:
         """Run a batch, and check that its aggregate has exactly the results of the steps that have succeeded."""
         options = self.service.options | {"retries": batch.retries, "timeout": batch.timeout_s}
-        options |= {"on_error": batch.on_error, "backoff_s": 0.05, "jitter": 1.0, "wait_for_s": 10.0}
+        options |= {"on_error": batch.on_error, "backoff": 0.05, "jitter": 1.0, "wait_for": 10.0}
         tags = [f"{batch.name}[{i}]" for i in range(len(batch.items))]
         if batch.way == "futures":
             executor = client.options(**options)

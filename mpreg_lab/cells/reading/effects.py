@@ -1143,7 +1143,7 @@ class Reader:
         return result | new(parts=[function])  # A generator reads its global variables later.
 
     def _body(self, code: Code, node: Definition, given: Value) -> None:
-        """Read the body of a function, or give up on one that is nested too deeply, such as a sum of 900 terms."""
+        """Read the body of a function, or give up on one that is nested too deeply, such as a chain of 400 calls."""
         before = self._effects, self._frame, self._own_call, set(self._effects.certain)
         try:
             self._run([ast.Return(node.body)] if isinstance(node, ast.Lambda) else node.body)

@@ -3,7 +3,7 @@
 import pytest
 
 from mpreg_lab.view.drawing.graph import page_scene, svg
-from tests.notebook.stages.cells import SETUP, compare, fan_outs, notebook, reasons, run_cell  # noqa: F401
+from tests.notebook.stages.cells import SETUP, compare, fan_outs, last_steps, notebook, reasons, run_cell  # noqa: F401
 
 LOOP = "out = []\nfor n in months:\n"
 DIVIDED = {
@@ -161,10 +161,10 @@ def test_independent_calls_get_a_step_for_each_item(notebook, name):  # noqa: F8
 def test_other_statements_stay_whole_and_have_a_reason(notebook, name):  # noqa: F811
     cell, reason = WHOLE[name]
 
-    run = compare(notebook, cell, OTHERS)
+    compare(notebook, cell, OTHERS)
 
-    assert fan_outs(run) == {}
-    assert reason in reasons(run)
+    assert fan_outs(last_steps(notebook)) == {}
+    assert reason in reasons(last_steps(notebook))
 
 
 def test_the_box_of_a_whole_loop_has_its_reason(notebook):  # noqa: F811

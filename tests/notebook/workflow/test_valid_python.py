@@ -9,7 +9,7 @@ from tests.notebook.parallel.comparing import open_notebook
 BRANCHES = "def code(n):\n  if n == 0: return 0\n" + "".join(
     f"  elif n == {n}: return {2 * n}\n" for n in range(1, 400)
 )
-TERMS = "def total(rows):\n  rows.append(1)\n  return " + " + ".join(2000 * ["rows[0]"])
+TERMS = "def total(rows):\n  rows.append(1)\n  return rows[0]" + 420 * ".conjugate()"
 DATABASE = """
 import sqlite3
 con = sqlite3.connect(":memory:")
@@ -49,7 +49,7 @@ def test_a_function_with_hundreds_of_branches_runs_on_the_nodes(notebook):
 def test_a_function_that_cannot_be_read_runs_in_order(notebook, flags):
     run, said = results_of(notebook, f"{TERMS}\nrows = [2]", "t = total(rows)\nn = len(rows)", flags)
 
-    assert (run["t"], run["n"]) == (4000, 2)
+    assert (run["t"], run["n"]) == (2, 2)
     assert "total(), which is nested too deeply" in said
 
 
