@@ -194,7 +194,7 @@ leaves_results = _fact(
 """Calls that match `conventions.may_set`, but only affect speed or messages."""
 sets_on_argument = _fact()
 """Calls that match `conventions.may_set`, but only change their first argument."""
-returns_settings = _fact(r"decimal\.getcontext logging\.getLogger")
+returns_settings = _fact(r"_?decimal\.getcontext logging\.getLogger")
 
 
 def generator_of(origin: str) -> str:

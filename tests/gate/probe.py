@@ -91,7 +91,9 @@ def observe(names_in_run: list[str]) -> None:
         _last_run[0] = run
         is_in_order = type(run).__name__ == "CellRun"
         values |= {} if is_in_order else _results(run, names_in_run)
-        steps = _steps(run.record)
+        # The cache knows the lines of a cell in order by the names that they have in the runs of its stretches.
+        stretches = list(filter(None, (each() for each in run._ended.runs))) if is_in_order else []
+        steps = [step for each in stretches or [run] for step in _steps(each.record)]
         metadata = _metadata_under_nbval(run)
     elif type(shown := get_ipython().last_execution_result.result).__module__.startswith("mpreg_lab."):
         metadata = _metadata_under_nbval(shown)  # That of a dry run.

@@ -82,11 +82,11 @@ def build(read: ReadCell) -> BuiltWorkflow:
         read, workflow, cluster, script.outcome, evaluator.items, evaluation_s, evaluator.early, script.scope
     )
     if cluster is None:
-        return built
+        return built._replace(rests=split.rests()) if options.dry_run else built
 
     workflow, skipped = _for_cache(cell, split, workflow, cluster)
     if options.dry_run:
-        return built._replace(workflow=workflow)
+        return built._replace(workflow=workflow, rests=split.rests())
     workflow = with_jobs(workflow, cluster, options.jobs, threads=options.threads)
     return built._replace(workflow=workflow, rests=split.rests(), skipped_stages=skipped)
 
