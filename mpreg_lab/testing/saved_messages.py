@@ -23,6 +23,7 @@ _STOPPED = r"The cluster '.*' was stopped(?: and replaced|: no variable holds it
 _OF_ASSIGNMENT = (
     r"Not assigned: \w+(?:, \w+)*(?:,? and [\w ]+)?\. .*\b(?:[Ll]ines?|run|step)\b",
     r"The notebook keeps its old .*\. For the new value, ",
+    r"line \d+ may draw random numbers, which do not follow the seed of the notebook\. ",
 )
 NOTES = (
     # Advice on speed.
