@@ -29,8 +29,8 @@ def test_one_live_view_has_all_lines_of_a_cell(lab: Lab):
 
     assert lab.run_all()
 
-    for index, (headline, last_line) in enumerate([("5 done", "to_sql"), ("6 done", "np.exp")], 1):
-        view = lab.output(index).locator(".mpreg-run")
+    for index, (headline, last_line) in enumerate([("5 done", "to_sql"), ("4 done", "np.exp")], 1):
+        view = lab.output(index).locator(".mpreg-run:visible")  # That of steps which have not done is hidden.
         expect(view).to_have_count(1)
         expect(view).to_contain_text(headline)
         expect(view).to_contain_text(last_line)

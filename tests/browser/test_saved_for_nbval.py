@@ -28,8 +28,8 @@ def refuse(x):
 """
 COMPARED = [
     "%%mpreg_workflow --assign\na = scale(1, PAUSE_S)\nprint('scaled')\na",
-    "%%mpreg_workflow --cache\nb = scale(2)",
-    "%%mpreg_workflow --plain\nc = [scale(x) for x in range(3)]",
+    "%%mpreg_workflow --cache\nb = scale(2)\nb",
+    "%%mpreg_workflow --plain\nc = [scale(x) for x in range(3)]\nc",
     "%%mpreg_parallel --always\nfor x in (1, 2):\n    y = scale(x, PAUSE_S)\n    print(y)",
     "Parallel(backend='mpreg')(delayed(scale)(x, PAUSE_S) for x in (1, 2))",
     "parallel_map(lambda x: scale(x, PAUSE_S), [1, 2])",
