@@ -34,6 +34,8 @@ if TYPE_CHECKING:
 MOST_ENTRIES = 2000
 _BRIEFEST_S = 200e-6
 """An entry takes some microseconds. Briefer iterations in the notebook get none, because most such loops stay there."""
+_DESCRIBED = 200
+"""A sweep of brief iterations logs about so many if its items are data such as arrays. Describing these takes long."""
 
 
 class Logbook:
@@ -62,6 +64,7 @@ class Logbook:
         self.is_sweep = False
         self.has_tasks = False
         self.has_cached_requests = False
+        self._has_large_items = False
         self._next_to_send = 0
         self._stretch_from = 0
         self._inner = 1
@@ -83,6 +86,7 @@ class Logbook:
                 cells[name] = value
             else:
                 cells |= cells_of(name, value)
+                self._has_large_items |= not issubclass(type(value), str | Number | None)
         return cells
 
     def _in_order_of_user(self, variables: Mapping[str, Any]) -> dict[str, Any]:
@@ -129,7 +133,8 @@ class Logbook:
         self.add_time_here(count * self._inner, wall_s, processor_s)
         if not self.is_detailed:
             self._outcomes = None  # It has missed iterations.
-        is_worth_it = self.is_sweep or wall_s >= count * _BRIEFEST_S
+        is_listed = self.is_sweep and (not self._has_large_items or len(log.iterations) < _DESCRIBED)
+        is_worth_it = is_listed or wall_s >= count * _BRIEFEST_S
         self.is_detailed = is_worth_it and len(log.iterations) < MOST_ENTRIES and self._inner == 1
 
     def add_time_here(self, count: int, wall_s: float, processor_s: float) -> None:
