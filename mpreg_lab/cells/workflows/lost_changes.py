@@ -9,6 +9,7 @@ Such a change of a value is `Damage`: the cell repeats these lines, or raises. O
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from functools import cached_property
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -93,7 +94,7 @@ class LostChanges:
         self._observed, self._uses = observed, observed.uses
         self._final, self._replaced = final, replaced
         self._left = left_seeds(observed)
-        self._sharings: dict[Holder, list[_Sharing]] | None = None
+        self._linked_names: dict[Holder, set[str]] = {}
         self._drawing: dict[str, set[str]] = {}
         """The steps that have drawn from each global generator."""
         self._with_figure: set[int | None] = set()
@@ -233,12 +234,14 @@ class LostChanges:
         sources = observed.sources(step, changed.slot)
         entangled = list(self._of_entangled(statements, sources))
         yield from entangled
+        if all(self._names_linked_to(source.holder) <= foreseen for source in sources):
+            return  # Each of many lines that fill one dict would follow all its earlier versions.
         affected = self._affected(sources, step, statements[-1].line, changed)
-        has_reader = any(self._viewer(holder, statements).startswith("line") for holder in affected)
-        for holder in affected:
-            name = observed.name_of(holder)
-            if not name or name in foreseen:
-                continue
+        unforeseen = {
+            holder: name for holder in affected if (name := observed.name_of(holder)) and name not in foreseen
+        }
+        has_reader = bool(unforeseen) and any(self._viewer(each, statements).startswith("line") for each in affected)
+        for holder, name in unforeseen.items():
             viewer = self._viewer(holder, statements)
             if (has_reader or entangled) and viewer in _AFTERWARDS and not self._uses.assigns:
                 viewer = ""  # One warning is enough, and that about a line is the more urgent one.
@@ -290,8 +293,6 @@ class LostChanges:
 
     def _affected(self, sources: list[Place], step: str, line: int, change: ChangedArgument) -> list[Holder]:
         """Return the values that have a changed object in plain Python, because earlier steps have linked them."""
-        if self._sharings is None:
-            self._sharings = self._find_sharings()
         found = dict.fromkeys(source.holder for source in sources)
         todo = [(source, change.is_inside, change.may_be_inside) for source in sources]
         for changed, has_changed_parts, may_have_changed_parts in todo:
@@ -313,7 +314,22 @@ class LostChanges:
                     todo.append((sharing.other, True, False))
         return list(found)
 
-    def _find_sharings(self) -> dict[Holder, list[_Sharing]]:
+    def _names_linked_to(self, holder: Holder) -> set[str]:
+        """Return the variables of all values that a change of one could affect, in any line."""
+        if holder not in self._linked_names:
+            names: set[str] = set()
+            self._linked_names[holder] = names
+            linked = [holder]
+            for each in linked:
+                for sharing in self._sharings.get(each, ()):
+                    if sharing.other.holder not in self._linked_names:
+                        self._linked_names[sharing.other.holder] = names
+                        linked.append(sharing.other.holder)
+            names.update(filter(None, map(self._observed.name_of, linked)))
+        return self._linked_names[holder]
+
+    @cached_property
+    def _sharings(self) -> dict[Holder, list[_Sharing]]:
         observed = self._observed
         found: dict[Holder, list[_Sharing]] = {}
         for step, link in observed.links():

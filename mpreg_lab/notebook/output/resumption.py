@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from typing import Any, TextIO, cast
 
+from mpreg_lab import runtime
 from mpreg_lab.cells.workflows.lost_changes import Damage
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
@@ -34,6 +35,8 @@ _NOT_STARTED = (UnserialisableArgumentError.__name__, _TOO_LONG)
 _UNSENT = (UnserialisableArgumentError.__name__, UnserialisableResultError.__name__)
 _PLACEHOLDER_BYTES = 500
 """The pickle of a placeholder is smaller."""
+_REST = 50
+"""A search for lost changes reads all steps so far. The next one waits for this multiple of its time."""
 
 
 class HeldOutput:
@@ -114,6 +117,7 @@ class Resumption:
         self._uses = outcome.uses
         self._variables = variables
         self._examined: set[int] = set()
+        self._next_look_s = 0.0
         self._needed = needed
         self._is_decided = False
         self.held = held
@@ -126,12 +130,16 @@ class Resumption:
         """Whether the output of a step that has ended must wait, because a lost change may let its line run again."""
         findings = find(printed, Findings) if may_have(printed, Findings) else []
         if key not in self._examined and any(map(has_changed_value, findings)):
+            if runtime.monotonic() < self._next_look_s:
+                return True
+            began_s = runtime.thread_time()
             self._examined.update(row for row, status in enumerate(list(run.record.table.status)) if status.ended)
             try:
                 self.damage = find_damage(self._outcome, self._variables, run)
             except Exception:  # noqa: BLE001  # Other threads are changing the run, and perhaps the user's values.
                 self._examined.clear()
                 return True
+            self._next_look_s = runtime.monotonic() + _REST * (runtime.thread_time() - began_s)
         return self.damage is not None and line >= self.damage.line
 
     def decide(self, run: Run) -> Rest | None:
