@@ -117,7 +117,7 @@ class PandasEngine:
         has_rows = len(rows) == len(values) and not isinstance(series.dtype, pd.CategoricalDtype | pd.SparseDtype)
         parts = parts_of_values(values)
         if has_rows:
-            results = self._loop(function, parts, series, "row", lambda position: series.index[rows[position]])
+            results = self._loop(function, parts, series, "row", lambda position: series.index[int(rows[position])])
             if expands:
                 results.hide_fallbacks()
             gone = rows[results.gaps].tolist()
