@@ -73,10 +73,15 @@ def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 
-def assert_hits(program, release, way, tmp_path, wrong=(), doubtful=()):
-    fixture = fixture_of(program, release)
-    has_fixture = fixture.exists()
-    shutil.unpack_archive(fixture if has_fixture else FOLDERS[program] / f"{release}-python3.11.zip", tmp_path)
+@pytest.mark.parametrize("program", FOLDERS)
+def test_the_cache_of_an_older_python_opens_and_gets_the_same_values(program, tmp_path):
+    assert_hits(program, "fa53dd61", "processes", tmp_path, python="3.11")
+
+
+def assert_hits(program, release, way, tmp_path, wrong=(), doubtful=(), python="3.15"):
+    fixture = FOLDERS[program] / f"{release}-python{python}.zip"
+    has_fixture = fixture == fixture_of(program, release)
+    shutil.unpack_archive(fixture, tmp_path)
     (tmp_path / "store").chmod(0o700)
     cached = answers_in(tmp_path, way)
     outdated = {case: cached.pop(case) for case in wrong}

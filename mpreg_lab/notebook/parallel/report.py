@@ -37,7 +37,7 @@ class Report:
         took_s = runtime.monotonic() - self._began_s
         gain = cell.gain
         cell.flag_effects.say_cached()
-        if error is None and not cell.options.keeps_effects:  # The flags of a workflow cell are not only for loops.
+        if error is None and not cell.options.is_of_workflow:  # The flags of a workflow cell are not only for loops.
             cell.flag_effects.say_unused(is_explained=cell.is_explained)
         if error is not None:
             if error is cell.loop_error:

@@ -89,7 +89,9 @@ def _begin_in_order(cell: WorkflowCell, text: CellText) -> tuple[Execution, dict
 def _in_order(cell: WorkflowCell, text: CellText, *, has_steps: bool) -> CellInOrder:
     options = cell.options
     cluster = options.cluster or settings.current.cluster
-    loops = CellOptions(options.jobs, options.threads, always=options.always, cluster=cluster, keeps_effects=True)
+    loops = CellOptions(
+        options.jobs, options.threads, always=options.always, cluster=cluster, is_of_workflow=True, keeps_effects=True
+    )
     flags = Flags(options.name, options.notebook, loops, options.out, options.timeout)
     steps = partial(_steps_for_rerun, options, text) if has_steps else None
     return CellInOrder(cell.shell, text, flags, partial(_as_workflow, options, cell.text), cell.outdated, steps)

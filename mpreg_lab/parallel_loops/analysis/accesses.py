@@ -511,7 +511,9 @@ class _Syntax:
         needs_frontend = catalog.of_frontend(origin) or catalog.of_widgets(origin)
         if displays or needs_frontend or conventions.added_by_tqdm(name):
             accesses.reads.add(OUTPUT)
-        if origin in ("builtins.id", "builtins.hash"):
+        # They can also be arguments, as in `names.map(hash)`.
+        passed = [self._origin(each) for each in call.args if isinstance(each, ast.Name) and each.id in ("id", "hash")]
+        if not {"builtins.id", "builtins.hash"}.isdisjoint((origin, *passed)):
             accesses.reads.add(PROCESS)
         if catalog.of_clock(origin) or catalog.of_processor_clock(origin):
             accesses.reads.add(CLOCK)

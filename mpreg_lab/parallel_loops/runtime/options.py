@@ -26,8 +26,8 @@ class CellOptions(NamedTuple):
 
     Attributes:
         is_for_other_loop: Whether these are the options for a loop in a function, and the cell has a loop of its own.
-        keeps_effects: Whether a loop stays in order if that of its writes would show. A workflow cell has not asked
-            for any one loop to be parallel.
+        is_of_workflow: Whether they are those of a workflow cell, which has not asked for any one loop to be parallel.
+        keeps_effects: Whether a loop stays in order if that of its writes would show.
     """
 
     jobs: int | None = None
@@ -43,6 +43,7 @@ class CellOptions(NamedTuple):
     cluster: str | None = None
     dry_run: bool = False
     is_for_other_loop: bool = False
+    is_of_workflow: bool = False
     keeps_effects: bool = False
 
     @property

@@ -154,10 +154,9 @@ class Prepared:
         globals_ = context.scope.notebook
         libraries = self.libraries | self._imported_by_work()
         self._check_imports_in_contexts()
-        if self.is_in_function:
-            self._check_function(libraries)
-        has_own_caches = not (context.on_threads or options.independent)
-        if has_own_caches and (reason := remembered_draw(context.scope, self._check.memoized.values())):
+        if self.is_in_function and (name := kept_handle(self.levels[0], self._own_functions())):
+            raise StaysError(Reason(0, f"keeps the result of {name}(), which belongs to its process", Cause.RESULT))
+        if not (context.on_threads or options.independent) and (reason := self._state_of_process(libraries)):
             raise StaysError(reason)
         is_remote = not options.is_on_this_machine(globals_)
         self.library_settings = LibrarySettings(
@@ -172,17 +171,17 @@ class Prepared:
             if library in self._imported_by_work():
                 raise StaysError(Reason(0, f"may need {state}, and the nodes are outside of that", Cause.CHECK))
 
-    def _check_function(self, libraries: frozenset[str]) -> None:
-        """Raise StaysError if the loop seems to need this process. The user has not chosen it for the nodes."""
-        if name := kept_handle(self.levels[0], self._own_functions()):
-            raise StaysError(Reason(0, f"keeps the result of {name}(), which belongs to its process", Cause.RESULT))
-        if self.context.on_threads or self.options.independent:
-            return
-        names = self._check.names | mentions(self.function.__code__).names
-        scope, file = self.context.scope, self.origin.file
-        reason = called_setter(scope, file, libraries, names)
-        if (reason := reason or changed_cache(scope, file, self._check.memoized.values())) is not None:
-            raise StaysError(reason)
+    def _state_of_process(self, libraries: frozenset[str]) -> Reason | None:
+        """Return why the loop seems to need this process."""
+        scope, file, memoized = self.context.scope, self.origin.file, self._check.memoized.values()
+        if any(value is hash or value is id for value in self.outer.values()):  # As in `names.map(hash)`.
+            return Reason(0, "uses id() or hash(), which give other answers in another process", Cause.CHECK)
+        reason = remembered_draw(scope, memoized)
+        if reason is None and (self.is_in_function or self.options.is_of_workflow):
+            # These are guesses from texts, so they do not overrule a user who has chosen the loop for the nodes.
+            names = self._check.names | mentions(self.function.__code__).names
+            return called_setter(scope, file, libraries, names) or changed_cache(scope, file, memoized)
+        return reason
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:
         variables = self.division.variables
