@@ -95,6 +95,7 @@ class Splitter:
         self._can_continue = False
         self._verdicts: dict[str, list[Verdict]] = {}
         self._plans: list[StagePlan] = []
+        self._draft = draft
         self._names: set[str] = set(draft.names)
         self._namespace = namespace
         self._inner_calls: InnerCalls | None = None
@@ -408,8 +409,9 @@ class Splitter:
     def _free_name(self, stage: Stage) -> StepName:
         # The variable itself has the value of the last item.
         text = ast.unparse(stage.expression) if stage.expression else f"each {', '.join(stage.outputs)}"
-        name = free_name(f"({text})" if text.endswith("]") else text, self._names)
+        name = free_name(f"({text})" if text.endswith("]") else text, self._names | self._draft.taken)
         self._names.add(name)
+        self._draft.taken.add(name)
         return name
 
 

@@ -144,6 +144,7 @@ class Draft:
     Attributes:
         names: The steps and fan-outs in the order of the text, with their lines, from 1.
         free_names: All other names except functions. They must exist in the notebook or be built-in.
+        taken: The names that the latest build has given to steps. Those of stages join them.
         undefined: The names that its plain Python uses and the notebook does not have.
         doubts: Messages about lines that can be read in two ways.
     """
@@ -152,6 +153,7 @@ class Draft:
         self.names = {name: line.statement.lineno for name, line in cell.lines.items()}
         self.free_names, self.doubts = frozenset(cell.free_names - {ZIP}), tuple(dict.fromkeys(source.doubts))
         self.undefined = frozenset(cell.undefined)
+        self.taken: set[str] = set()
         self._source, self._cell, self._lines = source, cell, cell.lines
 
     def build(
@@ -183,6 +185,7 @@ class Draft:
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
         evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare, early)
+        self.taken = evaluation.names
         evaluation.run_first(scope, around, is_dry=is_dry)
         evaluation.order_sets()
         evaluation.add_all()
@@ -465,7 +468,7 @@ class _Evaluation:
         self._groups: dict[StepName, Group] = {}
         self._sets: SetOrders | None = None
         self._calls = 0
-        self._names: set[str] = set(lines)
+        self.names: set[str] = set(lines)
         self._made = {name: _LineSteps(line) for name, line in lines.items()}
 
     def run_first(self, scope: dict[str, Any] | None, around: Around, *, is_dry: bool) -> None:
@@ -555,7 +558,7 @@ class _Evaluation:
                 todo = [each for each in reversed(self._cell.lines.values()) if each.name not in done]
                 self._made = done | {each.name: _LineSteps(each) for each in reversed(todo)}
                 self._known |= {each.name: Ref(each.name) for each in todo}
-                self._names.update(self._made)
+                self.names.update(self._made)
                 self._outcome.results = self._cell.outcome.results
                 self._make_helpers()
 
@@ -694,8 +697,8 @@ class _Evaluation:
         show_source(function)
 
     def _free_name(self, text: str) -> StepName:
-        name = free_name(text, self._names)
-        self._names.add(name)
+        name = free_name(text, self.names)
+        self.names.add(name)
         return name
 
     def _merged(self, line: Line, mappings: Sequence[Mapping[str, Any]]) -> dict[str, Any]:
@@ -745,8 +748,8 @@ class _Evaluation:
             if field in line.options:
                 message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
-        if function in BUILT_INTO_NODES and function in self._namesakes:
-            step = with_sent_function(step, self._namesakes[function])
+        if function in BUILT_INTO_NODES and function in self.namesakes:
+            step = with_sent_function(step, self.namesakes[function])
         if made.items is None:
             made.steps.append(step)
             return Ref(name)
