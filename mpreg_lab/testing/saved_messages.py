@@ -35,6 +35,7 @@ NOTES = (
     r"line \d+: the notebook has made the calls inside the arguments",
     r"line \d+: the items .*, so they are one step",
     IN_NOTEBOOK,
+    r"line \d+ has more items than a workflow can have steps, ",
     rf"{_PLACE}, so the notebook runs the cell in order, and nodes work ahead",
     r"line \d+: .* runs before the lines above it, because ",
     rf"{_PLACE}the loop runs in order, (?:because|without) ",
@@ -58,6 +59,9 @@ NOTES = (
     r"line \d+: each request (?:starts with a copy of|repeats this seed,) ",
     # Warnings that a result may differ. The result itself is compared.
     rf".*{SEED_WARNING}",
+    r"line \d+ (?:works on a copy of '|may change '\w+' in a function, which has a copy, )",
+    r"The random generators of the notebook do not continue from this cell: ",
+    r"'\w+' is the step further down, ",
     r".*CopyWarning: .* uses the order of the set .*\n  ",
     rf"{_PLACE} follow th(?:e|at) seed as in plain Python",
     rf"{_PLACE} [Rr]un the lines? in a plain cell",

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 from mpreg_lab.client.runs.nbval_hints import HINTS
@@ -167,6 +167,8 @@ class CellComparison:
             new.printed = saved.printed = []  # Which step has this warning depends on where the steps have run.
         if hints is None:  # The run is not that of a cell.
             return
+        for view in (new, saved):  # Whether a line counts as a call or as an expression depends on the variables.
+            view.rows = [replace(row, function=row.function.partition("(")[0]) for row in view.rows]
         if not new.results:  # A cell that assigns shows only the value of its last line.
             saved.results = {}
         is_divided = is_divided or is_divided_differently(new, saved)

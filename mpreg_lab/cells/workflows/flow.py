@@ -647,7 +647,7 @@ class Flow:
     def _are_changed_here(self, statement: Statement, names: Sequence[str]) -> bool:
         """Whether the notebook changes some variables itself, before the run, and no step can notice that.
 
-        It advances the iterators in arguments and loops. It makes other changes, as in
+        It advances the iterators in arguments and loops, and runs their queries. It makes other changes, as in
         `fit(queue.pop()) | retries(2)`, only if the call needs a step of its own. Otherwise, the line is a block.
         """
         sent = self._sent_names(statement)
@@ -658,7 +658,9 @@ class Flow:
         is_placed = self.rules.is_placed is not None and any(map(self.rules.is_placed, statement.effects.reads))
         if is_placed or statement.written.options or self.calls_registered(statement):
             return True
-        return statement.only_advances
+        accesses = statement.effects.accesses
+        is_query = bool(accesses) and not any(access.writes for access in accesses)
+        return statement.only_advances or (is_query and all(has(self._before(name), Trait.LOCAL) for name in names))
 
     def _only_advances(self, statement: Statement, names: Sequence[str], changes: set[Object]) -> bool:
         """Whether the variables are iterators, and a statement does not change their items unnoticed."""

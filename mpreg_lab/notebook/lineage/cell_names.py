@@ -530,6 +530,8 @@ class CellNames:
         if missing:
             self._restore(outcome, missing, source.variables)
             if run.status is RunStatus.DONE and not failed:
+                for name in missing:  # Their lines have succeeded, so the old values would be stale.
+                    self._variables.pop(name, None)
                 messages.append(f"Not assigned: {listed(missing, 8)}. {line(causes[0], 300)}")
             elif not source.cell.reported.issuperset(missing):
                 cause = "The cell stops at the failed line" if failed else "The run has not finished their lines"

@@ -402,6 +402,10 @@ class Lineage:
             owner = self._owners.get(name, source)
             if owner.cell is source.cell or name in owner.imports:
                 continue
+            # The cache looks up the function of `df = df.fillna(0)` by its name.
+            functions = () if execution.cell.record is None else execution.cell.record.table.functions
+            if any(function.startswith(f"{name}.") for function in functions):
+                return False
             is_seen = name in execution.passed.late or owner.kind_of(name) in ("code", "change")
             if is_seen and not (owner.is_setting(name) and may_repeat(owner.cell.request, execution.cell.request)):
                 return False

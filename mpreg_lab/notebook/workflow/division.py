@@ -94,11 +94,7 @@ def _above_notebook(read: ReadCell, with_options: set[int]) -> CellDivision | No
     if (division := _divided(read, with_options, ())) is None:
         return None
     flow, choice = read.flow, division.choice
-    above = flow.here[: flow.rules.here]
-    for each in above:
-        if each.node.lineno not in choice.reasons and has_work(each.node):
-            read.cell.plain_lines.update(range(each.node.lineno, (each.node.end_lineno or 0) + 1))
-    return division if choice.has_steps_above(above[-1].node.lineno) else None
+    return division if choice.has_steps_above(flow.here[flow.rules.here - 1].node.lineno) else None
 
 
 def _divided(read: ReadCell, with_options: set[int], staying: Collection[int]) -> CellDivision | None:

@@ -24,12 +24,14 @@ class LinesAbove:
     """The times of these lines. A cell of nothing but steps has none.
 
     Attributes:
+        has_failed: Whether one of them has raised. The cell raises that exception, as it does that of a step.
         lines_of_steps: After `add_run`, the first lines of the statements of each row in the view of the run.
     """
 
     def __init__(self, text: str, variables: Mapping[str, Any]) -> None:
         self._text = text
         self._variables = variables
+        self.has_failed = False
         self._began_at = 0.0
         self._states: dict[int, StepState] = {}
         self.lines_of_steps: dict[str, Sequence[int]] = {}
@@ -42,7 +44,9 @@ class LinesAbove:
             return
         self._began_at = self._began_at or runtime.time()
         began_s, processor_s = runtime.time() - self._began_at, runtime.process_time()
+        self.has_failed = True
         yield
+        self.has_failed = False
         ended_s = runtime.time() - self._began_at
         self._states[node.lineno] = StepState(
             status=StepStatus.DONE,

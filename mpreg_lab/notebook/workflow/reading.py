@@ -60,7 +60,6 @@ class WorkflowCell:
         ignores_options, replacements, whole_lines: See `parse`.
         needed: See `Resumption`.
         follows_seeds: Whether its steps continue the seeded generators of the notebook.
-        plain_lines: The lines that could be steps, but stay in the notebook. They raise their own errors, as steps do.
         continues: The execution of the cell of which it is a stretch. None: it is a whole cell.
         held: The output of steps that waits for the lines above them.
     """
@@ -76,7 +75,6 @@ class WorkflowCell:
         self.whole_lines = frozenset[int]()
         self.needed: Collection[str] = ()
         self.follows_seeds = True
-        self.plain_lines: set[int] = set()
         self.continues: Execution | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
@@ -105,7 +103,6 @@ class WorkflowCell:
         part = WorkflowCell(options, text, stays)
         part.variables = self.variables
         part.doubts = self.doubts
-        part.plain_lines = self.plain_lines
         part.held = self.held
         return part
 
@@ -120,7 +117,7 @@ class WorkflowCell:
             yield
         except (MpregError, KeyboardInterrupt) as error:
             lines, cause = error_lines(error, self.text, self.lines), error.__cause__
-            if cause is None or not isinstance(error, NotationError) or error.line not in self.plain_lines:
+            if cause is None or not isinstance(error, NotationError) or not self.above.has_failed:
                 raise displayed_as(error, lines) from None
             error.__cause__ = error.__context__ = None  # Otherwise, the two errors would refer to each other.
             raise displayed_as(cause, lines) from None

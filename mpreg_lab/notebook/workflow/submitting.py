@@ -157,7 +157,7 @@ def outdated_inputs(built: BuiltWorkflow, cluster: AnyCluster) -> dict[StepName,
         # The header has one alert for it: it calls the cell outdated if the run is that of another cell.
         if (source := lineage.execution_of(run)) is None:
             terminal.warn(text)
-        elif lineage.can_ask_cache(source) or current_cell.request.is_of_program:  # Saved outputs have it.
+        elif lineage.can_ask_cache(source):
             _say_outdated(cell, text)
     inputs = with_earlier_results(built.workflow)[1] if notes else {}
     return {name: notes[source] for name, source in inputs.items() if source in notes}

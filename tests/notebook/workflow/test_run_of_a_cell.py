@@ -80,3 +80,11 @@ def test_a_cell_without_steps_replaces_the_earlier_run(notebook):
         assert text in kept.to_html()
         with pytest.raises(WorkflowError, match="Run the cell again"):
             kept.rerun(from_step="n")
+
+
+def test_a_discarded_result_leaves_no_old_value(notebook):
+    run(notebook, "a = 'old'")
+
+    said(notebook, "a = load()\nm = count(a)", "--keep returned")
+
+    assert notebook.user_ns.keys() & {"a", "m"} == {"m"}
