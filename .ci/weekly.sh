@@ -37,7 +37,7 @@ part_conda() {
 
 # conda-forge's build without the GIL: the README, and the tests of what it does differently.
 part_free_threaded() {
-  from_conda_forge python-free-threaded python-freethreading=3.15
+  from_conda_forge python-free-threaded python-freethreading=3.14
   local venv=build/venv-free-threaded
   build/python-free-threaded/bin/python -m venv --clear "$venv"
   "$venv/bin/pip" install --quiet --constraint constraints.txt --editable ".[test]"

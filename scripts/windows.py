@@ -26,7 +26,8 @@ FOLDER = ROOT / "build" / "windows"
 _BASE = FOLDER / "python"
 _VENV = FOLDER / "venv"
 _PYTHON = _VENV / "Scripts" / "python.exe"
-_VERSION = "3.15"
+_VERSION = "3.14"
+"""conda-forge has no later one for Windows."""
 _FOR_QUICK = ("--editable=.[notebook]", "filelock", "hypothesis", "joblib", "pytest-asyncio", "pytest-timeout")
 _FOR_ALL = (
     "--editable=.[dask,examples,lab,test]",
@@ -81,6 +82,9 @@ def _install_python() -> None:
     create = ["micromamba", "create", "--yes", "--quiet", "--prefix", str(_BASE), "--channel", "conda-forge"]
     environment = os.environ | {"CONDA_OVERRIDE_WIN": "10"}
     subprocess.run([*create, "--platform", "win-64", f"python={_VERSION}"], env=environment, check=True)
+    # Wine 8 lacks CopyFile2, and what the queries of `platform` need. Python has other ways for both.
+    (_BASE / "Lib" / "sitecustomize.py").write_text("import _winapi\ndel _winapi.CopyFile2\n", encoding="utf-8")
+    (_BASE / "DLLs" / "_wmi.pyd").unlink(missing_ok=True)
     # Wine 8 imitates Windows 7 by default, on which Python does not start.
     for command in (["winecfg", "-v", "win10"], [_BASE / "python.exe", "-m", "venv", "--without-pip", _path(_VENV)]):
         if status := _wine(*command):

@@ -1,6 +1,6 @@
 """Runs `test.test_concurrent_futures` of the running Python with clusters as the executors.
 
-Arguments select the tests whose names contain one of them. It needs Python 3.13 with its package `test`.
+Arguments select the tests whose names contain one of them. It needs a Python with its package `test`.
 """
 
 from __future__ import annotations
@@ -101,7 +101,7 @@ def main() -> int:
     try:
         import_module(f"{_SUITE}.util")
     except ImportError as error:
-        sys.exit(f"{sys.executable} does not have CPython's tests ({error}). Use another Python 3.13")
+        sys.exit(f"{sys.executable} does not have CPython's tests ({error}). Use another Python")
     _use_clusters()
     chosen = [test for test in _tests() if any(text in test.id() for text in sys.argv[1:] or [""])]
     result = unittest.TextTestRunner(verbosity=2).run(unittest.TestSuite(chosen))

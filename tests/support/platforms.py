@@ -44,6 +44,16 @@ _GLIBC = (
     "test_a_step_that_holds_the_gil_delays_neither_new_functions_nor_the_restart_of_other_nodes",
 )
 _TEMPLATE = ("system/test_forks.py::test_the_first_parallel_map_starts_the_template_before_it_imports_the_cluster",)
+_OF_LINUX = (
+    "system/test_directory.py::test_a_path_that_is_longer_than_the_buffer_is_whole",
+    "system/test_directory.py::test_a_removed_directory_raises",
+    "system/test_directory.py::test_it_does_not_call_getcwd_which_releases_the_gil",
+    "system/test_machine.py::test_empty_files_of_a_process_are_no_error",
+    "system/test_machine.py::test_statistics_without_a_limit_or_a_number_change_nothing",
+    "system/test_machine.py::test_the_limit_of_a_hidden_parent_counts_in_version_1",
+    "system/test_machine.py::test_the_peak_is_found_after_any_number_of_groups",
+    "system/test_machine.py::test_the_peak_is_unknown_if_a_file_is_refused_or_lacks_it",
+)
 
 EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
     "Windows": {
@@ -58,6 +68,7 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
             "cluster/processes/test_processes.py::test_an_interrupt_from_the_terminal_does_not_reach_nodes",
         ),
         "It has no glibc": _GLIBC,
+        "It has neither /proc nor the getcwd of Linux": _OF_LINUX,
         "Its nodes start without a template": _TEMPLATE,
     },
     "Wine": {
@@ -73,6 +84,7 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
         ),
     },
     "macOS": {
+        "It has neither /proc nor the getcwd of Linux": _OF_LINUX,
         "It has no glibc": _GLIBC,
         "Its nodes start without a template": _TEMPLATE,
         "It has no shared memory for values": (
