@@ -748,8 +748,8 @@ class _Evaluation:
             if field in line.options:
                 message = f"step {name!r}: {line.written.get(field, field)} takes {demand}"
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
-        if function in BUILT_INTO_NODES and function in self.namesakes:
-            step = with_sent_function(step, self.namesakes[function])
+        if function in BUILT_INTO_NODES and function in self._namesakes:
+            step = with_sent_function(step, self._namesakes[function])
         if made.items is None:
             made.steps.append(step)
             return Ref(name)
