@@ -758,7 +758,14 @@ class Flow:
         changes = changes & reach(union(map(self._before, names)))
         if self.rules.assigns and changes:
             names.update(self._existing.may_hold(changes))
-        return sorted(name for name in names if not changes.isdisjoint(reach(self._before(name))))
+        # One search serves all variables, since a long cell has hundreds, and asks this for each of its lines.
+        values = {name: self._before(name) for name in names}
+        others = reach(union(values.values())) - changes
+        holders = set(changes)
+        while more := {each for each in others if not holders.isdisjoint(each.parts)}:
+            holders |= more
+            others -= more
+        return sorted(name for name, value in values.items() if not holders.isdisjoint(value))
 
     def _is_in_later_code(self, name: str, statement: Statement) -> bool:
         later = [other for other, (at, _) in self._last_use.items() if at > statement.position]
