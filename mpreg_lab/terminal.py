@@ -288,7 +288,8 @@ def write_json(value: object) -> None:
 def never_fail_to_encode() -> None:
     """Let `print` replace characters like `write`. Only for programs of this package, which own the streams."""
     for stream in (sys.stdout, sys.stderr):
-        if isinstance(stream, io.TextIOWrapper):
+        # A stream that can be read captures the output for a caller of `main`, who needs its own handler to decode it.
+        if isinstance(stream, io.TextIOWrapper) and not stream.readable():
             stream.reconfigure(errors=_ERRORS)
 
 

@@ -81,3 +81,10 @@ def test_a_call_keeps_its_result_if_its_output_cannot_be_encoded(monkeypatch):
         assert cluster.call("speak") == 2
         assert cluster.submit("speak").result() == 2
     assert written() == b"\\xe9\\udce9" * 2
+
+
+def test_a_stream_that_captures_the_output_can_still_be_read(monkeypatch):
+    captured = io.TextIOWrapper(io.BytesIO("µs".encode()[1:]), encoding="utf-8", errors="replace")
+    monkeypatch.setattr(sys, "stdout", captured)
+    terminal.never_fail_to_encode()
+    assert captured.read() == "\N{REPLACEMENT CHARACTER}s"
