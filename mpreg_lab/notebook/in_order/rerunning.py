@@ -198,7 +198,7 @@ class _Reading:
         try:
             return self._surveyor.survey(node).effects.acts
         except Exception:  # noqa: BLE001  # It looks at the user's values, and knows only some code.
-            return (Act.DRAWS,)
+            return (Act.DRAWS, Act.SEEDS)  # It may do either, and a seed that is left out changes the numbers.
 
     def writes(self, node: ast.stmt) -> bool:
         facts = self._facts(node)
