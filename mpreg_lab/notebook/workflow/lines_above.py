@@ -7,6 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from typing import Any
 
+from msgspec.structs import replace
+
 from mpreg_lab import runtime
 from mpreg_lab.cells.workflows.dividing import has_work
 from mpreg_lab.cells.workflows.outcome import Outcome
@@ -14,10 +16,10 @@ from mpreg_lab.cells.workflows.rewriting import statements_of
 from mpreg_lab.cells.workflows.syntax import Source
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.types import FunctionName, StepName
-from mpreg_lab.view.summaries.statements import NOTEBOOK
+from mpreg_lab.view.summaries.statements import NOTEBOOK, instant_state
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.other_lines import OtherLines, Part
-from mpreg_lab.workflow.record import RunRecord, StepState, StepStatus, StepTable, Usage
+from mpreg_lab.workflow.record import RunRecord, StepState, StepTable, Usage
 
 
 class LinesAbove:
@@ -48,17 +50,8 @@ class LinesAbove:
         yield
         self.has_failed = False
         ended_s = runtime.time() - self._began_at
-        self._states[node.lineno] = StepState(
-            status=StepStatus.DONE,
-            node=NOTEBOOK,
-            attempts=1,
-            ready_s=began_s,
-            sent_s=began_s,
-            started_s=began_s,
-            ended_s=ended_s,
-            known_s=ended_s,
-            usage=Usage(runtime.process_time() - processor_s),
-        )
+        usage = Usage(runtime.process_time() - processor_s)
+        self._states[node.lineno] = replace(instant_state(began_s), ended_s=ended_s, known_s=ended_s, usage=usage)
 
     def add_run(self, run: Run, outcome: Outcome, lines: Mapping[StepName, int]) -> None:
         """Note that the run has started, given the line of each of its steps."""
