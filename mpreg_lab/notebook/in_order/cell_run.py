@@ -65,7 +65,7 @@ class KeptValues:
     Attributes:
         variables: What the cell has assigned.
         versions: The earlier values of these, by the name of their step.
-        runs: Those of the statements that were steps, by their positions.
+        runs: The run of each statement that ran as steps, by the statement's position.
     """
 
     variables: dict[str, Any] = field(default_factory=dict)

@@ -98,7 +98,7 @@ def read_text(shell: InteractiveShell, text: str) -> CellText:
 
 
 def text_of(shell: InteractiveShell, text: str, nodes: Sequence[ast.stmt]) -> CellText:
-    """The same for a cell that has been parsed, because only its translation can tell options from operators."""
+    """Return the text of a cell with given statements. Only its translation can tell options from operators."""
     typed = _MAGIC + text[1:]
     file = shell.compile.cache(typed, _number_of_cell(shell), raw_code=typed)
     return CellText(

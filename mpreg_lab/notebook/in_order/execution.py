@@ -69,12 +69,12 @@ class Ending(NamedTuple):
     """How an execution has ended.
 
     Attributes:
-        value: That of the last line.
+        value: The value of the last line.
         failure: None if it has succeeded.
         own: The variables that its statements have assigned or changed.
         code: The code of the user's functions with which each statement has run.
-        runs: Those of its stretches.
-        notices: Those of the stretches that have left no line to the notebook.
+        runs: The runs of its stretches.
+        notices: The notices of the stretches that have left no line to the notebook.
     """
 
     value: Any

@@ -21,12 +21,12 @@ class Stretch:
     """Consecutive statements that are the steps of one run.
 
     Attributes:
-        positions: Those of the statements. Any that the steps have left to the notebook are removed at the end.
+        positions: The positions of its statements. Any that the steps leave to the notebook are removed at the end.
         run: Returns its run. None: that has not begun, or it has no steps.
         lines: The first lines of the statements of each step and fan-out.
         failed_line: The line that has failed, if the record of the run does not show it.
         inputs: After a failure, the digest of the data that its statements read. None: it is not known.
-        value: That of the cell's last line, if it is among these and has not been shown.
+        value: The value of the cell's last line, if that line is in the stretch and has not been shown.
     """
 
     positions: list[int]
@@ -41,7 +41,7 @@ class StepLines(Protocol):
     """Chooses and runs the stretches of one execution of a cell.
 
     Attributes:
-        variables: Those that the cell assigns. With `--no-assign`, they are a copy of the notebook's.
+        variables: The namespace in which the cell assigns. With `--no-assign`, it is a copy of the notebook's.
         began_at: When the cell began, in seconds since 1970.
     """
 
@@ -58,7 +58,7 @@ class StepLines(Protocol):
         """Run the steps of a stretch, and assign their variables. Raise the exception of a step that fails."""
 
     def run_again(self, stretch: Stretch, failed: Stretch, *, from_outdated: bool) -> None:
-        """The same, but reuse the steps that have succeeded in a stretch with the same statements."""
+        """Run a stretch, and reuse the steps that have succeeded in `failed`, which has the same statements."""
 
     def repetition(self, position: int) -> ast.stmt | None:
         """Return the code for a statement whose steps have not done. None: it has had no steps."""

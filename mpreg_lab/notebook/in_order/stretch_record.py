@@ -29,7 +29,7 @@ def observed_steps(stretch: Stretch, text: CellText, variables: Mapping[str, Any
     """Return the state of a stretch. None: it has no run.
 
     Args:
-        variables: Those of the cell, for the tables of its fan-outs. None: the steps have not assigned them.
+        variables: The cell's variables, for the tables of its fan-outs. None: the steps have not assigned them.
     """
     run = stretch.run()
     if run is None or run.record.began_at is None:

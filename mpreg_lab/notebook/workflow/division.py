@@ -23,7 +23,7 @@ class CellDivision:
     """A cell that has not begun.
 
     Attributes:
-        flow: That of the cell with all its statements in the notebook.
+        flow: The data flow of the cell if all its statements run in the notebook.
         reason: Why it runs in order. Empty: its lines could all be steps.
     """
 
