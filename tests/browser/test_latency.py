@@ -159,7 +159,8 @@ def test_the_graph_names_a_lost_node_continues_after_cancel_and_fits_a_narrow_wi
 
 
 def test_a_slow_link_is_transit_of_the_caller(lab: Lab):
-    cell = "%%mpreg_workflow\nrow = look_up()\nscores = [score(row, n) for n in range(12)]"
+    # A reply from "far" takes as long as a probe may. It is therefore suspected at times, and then gets no free steps.
+    cell = "%%mpreg_workflow\nrow = look_up()\nscores = [score(row, n) | node(n) for n in ['near', 'far'] * 6]"
     lab.open("slow_link.ipynb", notebook_of([SLOW_LINK, cell]))
     assert lab.run_all()
     view = lab.output(1).locator(".mpreg-run")

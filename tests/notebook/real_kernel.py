@@ -5,6 +5,7 @@ from __future__ import annotations
 import textwrap
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import partial
 
 from jupyter_client.blocking.client import BlockingKernelClient
 from jupyter_client.manager import start_new_kernel
@@ -18,6 +19,9 @@ WAIT_S = 30
 def real_kernel(setup: str) -> Iterator[BlockingKernelClient]:
     """Start a kernel and run this cell in it. The kernel is shut down at the end of the `with` block."""
     manager, client = start_new_kernel(kernel_name="python3")
+    # A kernel begins to drop queued cells after its reply to a failed one, so it could drop the next cell of a test.
+    client.execute = partial(client.execute, stop_on_error=False)
+    client.execute_interactive = partial(client.execute_interactive, stop_on_error=False)
     try:
         run_cell(client, setup)
         yield client
