@@ -22,6 +22,7 @@ from mpreg_lab.engine.joblib_pools import separate_pools
 from mpreg_lab.support.patches import Patch, Patches, private_patch
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.system import after_fork
+from mpreg_lab.values.copies import step_warnings
 from mpreg_lab.values.copies.step_warnings import issued, lines_of_warning
 from mpreg_lab.workflow.record import Failure, Progress
 from mpreg_lab.workflow.steps.findings import Findings
@@ -433,6 +434,14 @@ class _ThreadPrints:
 
 
 thread_prints = _ThreadPrints()
+
+
+def _keep_doubt(notice: Notice) -> None:
+    if (printed := _PRINTED.get()) is not None:
+        printed.add_notice(Findings(doubts=(notice,)))
+
+
+step_warnings.keep_doubt = _keep_doubt
 
 
 class _StepStream(io.TextIOBase):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import warnings
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from types import FrameType, FunctionType
@@ -16,6 +16,8 @@ from mpreg_lab.workflow.steps.text import whole
 
 issued: ContextVar[Notice | None] = ContextVar("mpreg_notice", default=None)
 """The notice of the warning that Python may be writing. The output of a step keeps it instead of that text."""
+keep_doubt: Callable[[Notice], None] = lambda _: None  # noqa: E731  # `engine.output` replaces it.
+"""Adds a notice to the findings of the current step, which no filter of warnings reaches."""
 
 
 def warn_of_step(
@@ -32,7 +34,10 @@ def warn_of_step(
         file = function.__code__.co_filename
         line = function.__code__.co_firstlineno
     text = whole(" ".join(text.split()))
-    with issuing(Notice(kind, tuple(map(whole, values)), text, whole(file), line, category.__name__)):
+    notice = Notice(kind, tuple(map(whole, values)), text, whole(file), line, category.__name__)
+    if notice.is_doubt:
+        keep_doubt(notice)
+    with issuing(notice):
         if file:
             # Without a registry, because a node process would then print it only for its first run.
             warnings.warn_explicit(text, category, file, line, "mpreg_lab.values.step_warnings")

@@ -13,6 +13,8 @@ from msgspec.structs import replace
 
 from mpreg_lab.effects import Effect
 
+from .notices import Notice
+
 PROCESS, ARGUMENTS = "process", "arguments"
 EVERYTHING = PROCESS, ARGUMENTS
 """What a node can watch during a step. PROCESS includes the variables of its functions, and the global generators."""
@@ -104,6 +106,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         stamped: The further files that it may have used in native code.
         states: For each global generator that it has seeded on a node process, the state that it has left: see
             `left_states`. Empty: it has undone its seed.
+        doubts: Its notices about results. Filters of warnings decide whether these are shown, but not what follows.
     """
 
     arguments: tuple[ChangedArgument, ...] = ()
@@ -114,6 +117,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     files: tuple[tuple[str, Effect], ...] = ()
     stamped: tuple[StampedFile, ...] = ()
     states: tuple[tuple[str, bytes], ...] = ()
+    doubts: tuple[Notice, ...] = ()
 
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""

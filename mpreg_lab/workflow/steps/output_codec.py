@@ -214,6 +214,15 @@ def notices_in(printed: str) -> list[Notice]:
     return [notice for data in _NOTICE_LINE.findall(printed) if (notice := _unpacked(data, Notice)) is not None]
 
 
+def doubts_in(printed: str) -> list[Notice]:
+    """Return the notices of a step about its result, also those that a filter of warnings has hidden."""
+    if _NOTICE not in printed:
+        return []
+    # A result that 1.5.0 has cached only has those that were shown.
+    shown = [notice for notice in notices_in(printed) if notice.is_doubt]
+    return list(dict.fromkeys([*shown, *(notice for each in find(printed, Findings) for notice in each.doubts)]))
+
+
 def without_notices(printed: str, is_left_out: Callable[[Notice], bool]) -> str:
     """Return the output of a step without some of its notices."""
 
