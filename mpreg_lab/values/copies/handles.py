@@ -8,10 +8,11 @@ import weakref
 from collections.abc import Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
-from types import FunctionType
 from typing import Any, Literal
 
 from mpreg_lab.values.inspection.libraries import is_library
+
+from .finalizers import has_destructor, without_destructor
 
 _kept_for: ContextVar[str | None] = ContextVar("mpreg_kept_for", default=None)
 _MAPPED = re.compile(b"mapped_array")
@@ -40,25 +41,23 @@ def may_name_files(head: bytes | memoryview) -> bool:
     return _MAPPED.search(head) is not None
 
 
-def reduce_resource(_: Any) -> Any:
-    """Leave an object to pickle, unless it is packed for the cache."""
+def reduce_resource(value: Any) -> Any:
+    """Take apart an object so that only the original runs `__del__`. It cannot be packed for the cache."""
     if _kept_for.get() == "cache":
         raise TypeError("it stands for something outside itself")
-    return NotImplemented
+    return without_destructor(value.__reduce_ex__(5)) if has_destructor(type(value)) else NotImplemented
 
 
 def is_resource_class(kind: type) -> bool:
     """Whether objects of a class belong to something outside, or release it when they are deleted."""
     if _inherits(kind, "multiprocessing.managers", "BaseProxy"):
         return True
-    # Classes such as io.StringIO have a `__del__` too, which only releases their own memory.
-    destructor = getattr(kind, "__del__", None)
-    if type(destructor) is not FunctionType:
+    if not has_destructor(kind):
         return False
-    # So do the models of libraries such as XGBoost. They define how they are pickled, and expect copies.
+    # The models of libraries such as XGBoost only release their memory. They define their pickles, and expect copies.
     owners = [base for base in kind.__mro__[:-1] if vars(base).keys() & {"__getstate__", "__reduce__", "__reduce_ex__"}]
     is_prepared = any(is_library(base.__module__) for base in owners)
-    return not (is_prepared and is_library(destructor.__module__))
+    return not (is_prepared and is_library(kind.__del__.__module__))  # type: ignore[attr-defined]
 
 
 def is_connection_class(kind: type) -> bool:

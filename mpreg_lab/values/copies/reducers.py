@@ -35,6 +35,7 @@ from mpreg_lab.values.inspection.libraries import is_library, is_variable_of_mod
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .class_rules import derived, registration_of, rules_of
+from .finalizers import detach_finalizers, may_register_finalizer
 from .handles import is_connection_class, is_resource_class, reduce_resource
 from .step_warnings import warn_of_step
 
@@ -129,6 +130,8 @@ def _find_reducer(kind: type) -> Reducer | None:
         return _reduce_member if kind.__reduce_ex__.__module__ == "enum" else None
     if kind is finalize or is_resource_class(kind):
         return reduce_resource
+    if may_register_finalizer(kind):
+        return _reduce_without_finalizers
     if kind is object:
         return _reduce_sentinel
     if kind is NAMED_SENTINEL:
@@ -162,6 +165,22 @@ def _find_reducer(kind: type) -> Reducer | None:
             return partial(_reduce_marker, markers)
     reducer = reduce_again if not native and _has_own_state(kind) else None
     return partial(_reduce_with_dropped, reducer) if may_drop_attributes(kind) else reducer
+
+
+def _reduce_without_finalizers(value: Any) -> Any:
+    reduced = value.__reduce_ex__(5)
+    if isinstance(reduced, str):
+        return reduced
+    make, args, state, items, pairs, set_own_state = (*reduced, None, None, None, None)[:6]
+    return make, args, (state, set_own_state), items, pairs, set_without_finalizers
+
+
+def set_without_finalizers(value: Any, parts: tuple[Any, Any]) -> None:
+    """Restore the state of a copy. The finalizers that it has registered would clean up the files of the original."""
+    state, set_own_state = parts
+    if state is not None:
+        (set_own_state or set_state)(value, state)
+    detach_finalizers(value)
 
 
 def _reduce_exit(_: object) -> Any:
