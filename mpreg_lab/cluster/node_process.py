@@ -29,7 +29,6 @@ from mpreg_lab.node.execution.process_state import ProcessState
 from mpreg_lab.node.execution.stack_probe import ProbedNode
 from mpreg_lab.node.execution.step_threads import StepThreads
 from mpreg_lab.protocol.messages import FunctionInfo, Member
-from mpreg_lab.support.patches import after_import
 from mpreg_lab.system import children, interrupts, loops
 from mpreg_lab.system.crash_memory import attach
 from mpreg_lab.system.machine import allow_open_files, tune_memory_for_steps
@@ -51,6 +50,7 @@ def main() -> None:
     """Read orders from stdin and write answers and log records to stdout, until the process is told to end."""
     orders, answers = children.take_pipes()
     children.end_with_parent()
+    interrupts.hold_back()
     stand_in_for_main()
     tune_memory_for_steps()
     writing = runtime.Lock()
@@ -113,8 +113,6 @@ async def _live(orders: int, write: Callable[[bytes], None]) -> None:
             handle.node.calls.executor.journal = journal.Journal(attach(setup.journal, journal.SIZE_BYTES))
             handle.node.calls.executor.probed = ProbedNode(setup.probe)
     interrupts.end_start()
-    # Its import installs a handler that ends the running queries.
-    after_import("polars", lambda _: loop.call_soon_threadsafe(interrupts.survive))
     write(encode(Answer(handle.member)))
     answering: asyncio.Future[None] | None = None
     while not isinstance(order := await given.get(), Leave):

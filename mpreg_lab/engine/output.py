@@ -18,6 +18,7 @@ from types import MappingProxyType, TracebackType
 from typing import Any, TextIO
 
 from mpreg_lab import runtime
+from mpreg_lab.engine.interrupted_programs import programs
 from mpreg_lab.engine.joblib_pools import separate_pools
 from mpreg_lab.support.patches import Patch, Patches, private_patch
 from mpreg_lab.support.weak_set import WeakSet
@@ -649,6 +650,7 @@ _patches = Patches(
         "tqdm.std": lambda module: private_patch(module, "tqdm._instances", _Bars, "the bars of steps can mix"),
         "tqdm.notebook": _print_bars_of_steps,
         "joblib._parallel_backends": separate_pools,
+        "subprocess": programs.patches_of_subprocess,
     }
 )
 

@@ -16,8 +16,10 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.system import interrupts
 from mpreg_lab.system.processes import as_system_status
 
+from .interrupted_programs import programs
 from .output import Printed, current_output, file_behind
 
 _REST_S = 1.0
@@ -28,6 +30,7 @@ _COPIERS = "_mpreg_copiers"
 def capture_subprocesses() -> None:
     """Capture the output of the subprocesses that steps start from now on."""
     _patches.hold(_patches)
+    programs.watch_node()
 
 
 def _copy(source: int, descriptor: int, printed: Printed) -> None:
@@ -41,8 +44,11 @@ def _copy(source: int, descriptor: int, printed: Printed) -> None:
                 os.write(descriptor, data)
 
 
-def _start_with_pipes(original: Callable[..., None]) -> Callable[..., None]:
-    @wraps(original)
+def _start_with_pipes(blocked: Callable[..., None]) -> Callable[..., None]:
+    # Only for the start itself, because the threads that copy the output would keep that state.
+    original = interrupts.let_through()(blocked)
+
+    @wraps(blocked)
     def start(self: Any, *args: Any, **options: Any) -> None:
         printed = current_output()
         if printed is None or len(args) > 4:  # The fifth one is stdout.

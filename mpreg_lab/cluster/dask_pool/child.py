@@ -58,7 +58,7 @@ def main() -> None:
     """Serve the worker over stdin and stdout, until it closes the session or ends."""
     incoming, outgoing = children.take_pipes()
     children.end_with_parent()
-    interrupts.survive()
+    interrupts.hold_back()
     stand_in_for_main()
     threshold = os.environ.pop(_OF_THE_NANNY, None)
     tune_memory_for_steps()

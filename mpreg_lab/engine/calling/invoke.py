@@ -18,12 +18,13 @@ import reprlib
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Collection
-from contextvars import Context, ContextVar
+from contextvars import Context, ContextVar, copy_context
 from functools import partial
 from typing import Any, NoReturn
 
 import msgspec
 
+from mpreg_lab.engine.interrupted_programs import programs
 from mpreg_lab.engine.output import current_stopwatch, failure
 from mpreg_lab.engine.settings.caller_context import awaited_in
 from mpreg_lab.engine.settings.seeds import Seed, call_seeded, enter_async
@@ -115,6 +116,7 @@ def invoke(
     stopwatch = variables.run(current_stopwatch)
     stopwatch.takes_turns = how.seed is not None
     value = FAILED
+    interrupts = programs.count_interrupts() if programs.were_started else 0
     try:
         watches.before(variables)
         stopwatch.start()
@@ -122,6 +124,8 @@ def invoke(
             value = variables.run(function, *args, **kwargs)
         else:
             value = interruptible(interrupt_key, variables.run, function, *args, **kwargs)
+        if programs.were_started:
+            variables.run(programs.check, interrupts)
     except BaseException as error:
         _raised_by_function.set(id(error))
         raise
@@ -166,6 +170,7 @@ async def invoke_async(
         else:
             function = partial(call_seeded, function, seed, False)
     value = FAILED
+    interrupts = programs.count_interrupts() if programs.were_started else 0
     try:
         watches.before(variables)
         adapted = watches.around(chunks.adapted(function, kwargs, _packed, is_async=True) if kwargs else function)
@@ -175,6 +180,8 @@ async def invoke_async(
             if variables is not None:
                 returned = awaited_in(variables, returned)
             returned = await (returned if wait is None else wait(returned))
+        if programs.were_started:
+            (variables or copy_context()).run(programs.check, interrupts)
         value = returned
     except BaseException as error:
         _raised_by_function.set(id(error))

@@ -31,6 +31,7 @@ from mpreg_lab.engine.calling.invoke import Arguments, end_child
 from mpreg_lab.engine.calling.overhead import overhead_of
 from mpreg_lab.engine.calling.usage import FILLING_S
 from mpreg_lab.engine.calling.watches import Watches
+from mpreg_lab.engine.interrupted_programs import programs
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.set_ups.per_node_values import holding
 from mpreg_lab.engine.settings.caller_context import context_of, contexts_by_key
@@ -404,6 +405,7 @@ def _make_quick_calls(
     following: int | None = position
     watches = None
     checks_each = False
+    interrupts = programs.count_interrupts()
     try:
         while True:  # Python 3.11 does not optimise a running loop that has a condition.
             at = following
@@ -458,6 +460,9 @@ def _make_quick_calls(
                         value = variables.run(function, *args, **kwargs)
                     else:
                         value = variables.run(interruptible_on, thread, (run, key, 1), function, args, kwargs)
+                    if programs.were_started:
+                        before, interrupts = interrupts, programs.count_interrupts()
+                        variables.run(programs.check, before)
                     is_ours = True
                 finally:
                     if turn is not None and turn.is_awaited:

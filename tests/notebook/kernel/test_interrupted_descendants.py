@@ -31,6 +31,17 @@ def in_query(folder):
     )
     return query.sort("name").collect().item()
 
+def counted_lines(folder, name):
+    # It takes the signal for a request to stop early, as ffmpeg does.
+    script = f"trap 'exit 0' INT; echo 1; touch {name}.began; until test -e open; do sleep 0.05; done; echo 2"
+    return len(os.popen(f"cd {folder}; {script}").read().split())
+
+def stops_on_signal(folder):
+    import ctypes
+    # Like the handlers of native libraries, which Python does not know. It would end the process.
+    ctypes.CDLL(None).signal(signal.SIGINT, ctypes.c_void_p(0))
+    return wait_at(folder, "native")
+
 def interrupted_program():
     with subprocess.Popen(["sleep", "60"]) as program:
         program.send_signal(signal.SIGINT)
@@ -71,6 +82,20 @@ def test_a_detached_run_its_workers_and_large_results_survive(editor, tmp_path):
     printed = editor.run("flow.wait()\nprint(flow['names'], future.result(), earlier['large'].sum())")
     assert printed == "['a', 'b'] c 3000000.0\n"
     assert set(before) <= set(editor.descendants())
+
+
+def test_only_the_steps_whose_programs_were_interrupted_fail(editor, tmp_path):
+    editor.run(f"folder = {str(tmp_path)!r}")
+    editor.run("lines = cluster.submit(counted_lines, folder, 'a')\nnative = cluster.submit(stops_on_signal, folder)")
+    editor.run("beside = [cluster.submit(wait_at, folder, name) for name in 'bc']")
+    until(lambda: all((tmp_path / f"{name}.began").exists() for name in ("a", "native")))
+
+    interrupt_a_cell(editor, tmp_path)
+    (tmp_path / "open").touch()
+
+    assert "SIGINT" in editor.run("print(lines.exception())")
+    assert editor.run("print(native.result(), [each.result() for each in beside])") == "native ['b', 'c']\n"
+    assert editor.run("print(cluster.submit(counted_lines, folder, 'a').result())").endswith("2\n")
 
 
 def test_the_programs_of_steps_and_of_their_workers_can_be_interrupted(editor):
