@@ -5,7 +5,10 @@ from __future__ import annotations
 import ctypes
 import functools
 import mmap
+import os
 import sys
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 if sys.platform == "win32":
@@ -55,6 +58,28 @@ def c_library() -> Any:
     libc.mmap.restype = ctypes.c_void_p
     libc.munmap.argtypes = (ctypes.c_void_p, ctypes.c_size_t)
     return libc
+
+
+def is_mapped_at(address: int, path: str) -> bool:
+    """Whether a path still leads to the file that `mmap.mmap` has mapped at an address. Raises OSError."""
+    if sys.platform == "win32":
+        return True  # It does not let a mapped file be replaced.
+    if sys.platform == "linux":
+        with suppress(OSError):
+            for line in Path("/proc/self/maps").read_bytes().splitlines():
+                start, end = line.partition(b" ")[0].split(b"-")
+                if int(start, 16) <= address < int(end, 16):
+                    # The kernel follows a move, and adds "(deleted)". Its inode can be that of a lower file system.
+                    return line.split(maxsplit=5)[-1] == os.fsencode(os.path.realpath(path))
+    return _is_open(Path(path).stat())  # Each `mmap.mmap` keeps its file open.
+
+
+def _is_open(file: os.stat_result) -> bool:
+    for descriptor in Path("/dev/fd").iterdir():
+        with suppress(OSError):
+            if os.path.samestat(os.fstat(int(descriptor.name)), file):
+                return True
+    return False
 
 
 def is_unwritten(address: int, size_bytes: int) -> bool:

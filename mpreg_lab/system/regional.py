@@ -1,4 +1,4 @@
-"""The time zone and the locale of a process. The C library keeps both, so the environment does not pass them on."""
+"""The time zone, the locale and the first weekday of a process. The environment does not pass them on."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import Any
 
 _zone: tuple[object, list[Any]] = None, []
 """`time.tzname`, which each call of `tzset` creates anew, and the description of its zone."""
-CHANGES = ("datetime zone", "locale")
+CHANGES = ("datetime zone", "locale", "calendar weekday")
 """The keys that `changes` can have."""
 CONVERTERS = {"localtime": time.localtime, "gmtime": time.gmtime}
 """The functions that split a time stamp into its fields, by their names."""
@@ -22,7 +22,12 @@ _CATEGORIES = ("LC_COLLATE", "LC_MONETARY", "LC_NUMERIC", "LC_TIME")
 
 def mark() -> object:
     """Return something that is quick to read, and changes with `read`."""
-    return _time_zone(), locale.setlocale(locale.LC_ALL)
+    return _time_zone(), locale.setlocale(locale.LC_ALL), _first_weekday()
+
+
+def _first_weekday() -> int:
+    read_day = getattr(sys.modules.get("calendar"), "firstweekday", None)
+    return 0 if read_day is None else int(read_day())
 
 
 def zone_offsets() -> list[object]:
@@ -44,7 +49,7 @@ _FIRST_ZONE = _time_zone()
 def read() -> dict[str, Any]:
     """Return the settings as plain data."""
     locales = {name: locale.setlocale(getattr(locale, name)) for name in _CATEGORIES}
-    return {"zone": _time_zone(), "locales": locales}
+    return {"zone": _time_zone(), "locales": locales, "weekday": _first_weekday()}
 
 
 def changes() -> dict[str, Any]:
@@ -55,6 +60,8 @@ def changes() -> dict[str, Any]:
         found["datetime zone"] = zone
     if not _is_plain(locale.setlocale(locale.LC_ALL)):
         found["locale"] = read()["locales"]
+    if day := _first_weekday():
+        found["calendar weekday"] = day
     return found
 
 
@@ -76,13 +83,38 @@ def _inherited_zone() -> str | None:
 def follow(wanted: dict[str, Any], before: dict[str, Any] | None) -> None:
     """Apply the parts of a result of `read` that have changed. This process must already have the environment."""
     if wanted["zone"] != (_time_zone() if before is None else before["zone"]):
-        use_zone_of_environment()
+        _use_zone(wanted["zone"])
+    if wanted["weekday"] != _first_weekday():
+        import calendar
+
+        calendar.setfirstweekday(wanted["weekday"])
     for name, value in wanted["locales"].items():
         if value != ("C" if before is None else before["locales"][name]):
             try:
                 locale.setlocale(getattr(locale, name), value)
             except locale.Error:  # Another machine can lack it.
                 sys.stderr.write(f"this node does not have the locale {value!r}, which the program uses for {name}\n")
+
+
+def _use_zone(zone: list[Any]) -> None:
+    """Adopt a result of `_time_zone`. The program may have changed `TZ` since its call of `tzset`."""
+    standard, summer, offset_s, variable = zone
+    minutes, seconds = divmod(abs(offset_s), 60)
+    fixed = f"<{standard}>{'-' if offset_s < 0 else '+'}{minutes // 60}:{minutes % 60}:{seconds}"
+    present = os.environ.get("TZ")
+    for candidate in (variable, fixed, present) if standard == summer else (variable, present):
+        _set_zone_variable(candidate)
+        use_zone_of_environment()
+        if [*time.tzname, time.timezone] == zone[:-1]:
+            break
+    _set_zone_variable(present)
+
+
+def _set_zone_variable(value: str | None) -> None:
+    if value is None:
+        os.environ.pop("TZ", None)
+    else:
+        os.environ["TZ"] = value
 
 
 def use_zone_of_environment() -> None:

@@ -18,6 +18,7 @@ from mpreg_lab.values.copies.reducers import is_generator_class, library_generat
 from mpreg_lab.values.inspection.annotations import annotations_of
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_always_code, is_library
+from mpreg_lab.values.packing.type_pickling import failing_annotations
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
 _OF_METHODS = (staticmethod, classmethod, property, functools.cached_property, MemberDescriptorType)
@@ -122,7 +123,10 @@ def with_current_variables(
     def copy_settings(kind: Any) -> type:
         names = {name: getattr(kind, name) for name in ("__module__", "__qualname__", "__doc__")}
         copied = type(kind.__name__, (), names)
-        copied.__annotations__ = dict(annotations_of(kind))
+        if (failing := failing_annotations(kind)) is None:
+            copied.__annotations__ = dict(annotations_of(kind))
+        else:
+            copied.__annotate__ = failing
         for name, item in _data_of(kind).items():
             setattr(copied, name, copy(item))
         return copied

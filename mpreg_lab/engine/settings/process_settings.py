@@ -1,4 +1,4 @@
-"""The settings of the program that its node processes follow: logging, warnings, libraries, `display` and `--set`.
+"""The settings of the program that its node processes follow: logging, warnings, libraries, `--set` and more.
 
 Unlike those of `caller_context`, they belong to a whole process, and are sent only when they change.
 """
@@ -25,7 +25,8 @@ from mpreg_lab.support.warning_filters import current_filters
 from mpreg_lab.system import regional
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import imported
-from mpreg_lab.values.packing.code_pickling import code_pickler
+from mpreg_lab.values.packing import cleared_caches
+from mpreg_lab.values.packing.code_pickling import code_pickler, received_caches
 from mpreg_lab.values.unpickling import load_with
 from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY
 
@@ -66,6 +67,7 @@ def read() -> str:
         of_plotly,
         of_polars,
         caller_limits.latest,
+        cleared := cleared_caches.read(),
     )
     formats = current_formats()
     region = regional.mark()
@@ -83,6 +85,7 @@ def read() -> str:
             "kernel": is_in_kernel(),
             "figures": formats,
             "regional": regional.read(),
+            "cleared": cleared,
             "threads": caller_limits.latest,
             "assignments": assignments.texts,
             "withheld": unfinished_imports.withheld.copy(),
@@ -142,6 +145,7 @@ class Follower:
         before, self._settings = self._settings, json.loads(text)
         now = self._settings
         regional.follow(now["regional"], before.get("regional"))
+        cleared_caches.follow(now["cleared"], before.get("cleared", {}), received_caches)
         if now["assignments"] != before["assignments"]:
             assignments.use(now["assignments"])
         for module, folders in now["withheld"].items():

@@ -5,6 +5,7 @@ from __future__ import annotations
 import copyreg
 import gc
 import mmap
+import os
 import sys
 from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
@@ -12,8 +13,9 @@ from contextvars import Context
 from functools import cache, partial
 from pathlib import Path
 from typing import Any
-from weakref import WeakValueDictionary, getweakrefcount
+from weakref import WeakKeyDictionary, WeakValueDictionary, getweakrefcount
 
+from mpreg_lab.system.mappings import is_mapped_at
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.class_rules import Outline, Rules, package_of
 from mpreg_lab.values.copies.copying import (
@@ -240,13 +242,24 @@ def _reduce_mapped(array: Any) -> tuple[Any, ...] | None:
         return None
     try:
         found = Path(whole.filename).stat()
-        if found.st_size != whole.base.size():
+        if found.st_size != whole.base.size() or not _maps_file(whole, found):
             return None  # The file was replaced.
     except OSError, ValueError:
         return None
     offset = whole.offset + array.ctypes.data - whole.ctypes.data
     layout = array.shape, array.dtype, offset, array.strides
     return mapped_array, (str(whole.filename), found.st_ino, array.flags.writeable, type(array), layout)
+
+
+_checked_maps: WeakKeyDictionary[mmap.mmap, tuple[int, int]] = WeakKeyDictionary()
+"""The file that each map is known to show. A loop can send thousands of its views."""
+
+
+def _maps_file(whole: Any, found: os.stat_result) -> bool:
+    identity = found.st_dev, found.st_ino
+    if whole.base not in _checked_maps and is_mapped_at(whole.ctypes.data, str(whole.filename)):
+        _checked_maps[whole.base] = identity
+    return _checked_maps.get(whole.base) == identity
 
 
 def mapped_array(path: str, inode: int, writable: bool, kind: type, layout: tuple[Any, Any, int, Any]) -> Any:

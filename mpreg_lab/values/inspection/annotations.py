@@ -34,6 +34,15 @@ def annotations_of(owner: type | FunctionType) -> dict[str, Any]:
         return {}
 
 
+def error_of_annotations(owner: type | FunctionType) -> Exception | None:
+    """Return the exception for which `annotations_of` finds nothing. None: there is none."""
+    try:
+        annotationlib.get_annotations(owner, format=annotationlib.Format.FORWARDREF)
+    except Exception as error:  # noqa: BLE001 - as in `annotations_of`
+        return error.with_traceback(None)
+    return None
+
+
 def comparable_annotations(kind: type, *, as_stored: bool = False) -> Any:
     """Return what counts of the annotations of a class. A deferred one is its text, unless that says too little.
 

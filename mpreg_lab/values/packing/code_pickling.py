@@ -37,12 +37,14 @@ from mpreg_lab.values.unpickling import PYTHON
 
 from . import arriving_classes
 from .cell_texts import without_assigned_texts
+from .cleared_caches import watch_clearing
 from .main_module import note_quoted, note_received
 from .shared_caches import Version, earlier_copy, version_to_send
 from .skeletons import empty_class, empty_enum, empty_struct, enum_state, members_of, ordered_attributes, set_enum_state
 from .type_pickling import (
     NAMED_TYPES,
     IfImportable,
+    failing_annotations,
     reduce_forward_reference,
     reduce_lazy_import,
     reduce_named_type,
@@ -85,6 +87,7 @@ def code_pickler() -> Any:
 
     def without_values(function: Any) -> str | tuple[Any, ...]:
         name, module = function.__qualname__, function.__module__
+        watch_clearing(function)
         if not is_as_code(module) and getattr(sys.modules.get(module), name, None) is function:
             return str(name)
         return _cached, (function.__wrapped__, function.cache_parameters(), version_to_send(function))
@@ -162,6 +165,9 @@ def code_pickler() -> Any:
             if kind is not FunctionType:
                 return _reduce_class(obj, reduced, quoted_to_send(obj))
             make, args, state, _, _, set_state = reduced
+            if not state[1].get("__annotations__") and (failing := failing_annotations(obj)) is not None:
+                state[1].pop("__annotations__", None)
+                state[1]["__annotate__"] = failing
             return make, args, (set_state, state, *registrations.values()), None, None, _set_function_state
 
         def _dynamic_function_reduce(self, func: FunctionType) -> Any:

@@ -19,6 +19,7 @@ from mpreg_lab.values.inspection.lazy_imports import resolved
 from mpreg_lab.values.inspection.libraries import is_importable, is_own_module, module_of, module_with
 from mpreg_lab.values.unpickling import Packed
 
+from .cleared_caches import watch_clearing
 from .code_pickling import code_pickler
 from .pickling import pack_by_value
 
@@ -92,6 +93,8 @@ def places_in(parts: Parts) -> list[Place]:
 def content_at(place: Place, read: Callable[[Any], Fingerprint] = fingerprint) -> Content:
     """Return the content of a place, with the code of its functions. Raises the exceptions of `Place.value`."""
     value = place.value()
+    if _is_cached(function := value.__func__ if type(value) in (staticmethod, classmethod) else value):
+        watch_clearing(function)
     parts = Parts(read, in_modules=False)
     if place.kind and place.attribute != CODE:
         parts.add_member(place.owner(), place.attribute, value).follow()

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import pkgutil
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from types import FunctionType, ModuleType
@@ -16,6 +17,7 @@ from typing import Any, ForwardRef, ParamSpec, TypeVar, TypeVarTuple
 from mpreg_lab.values.copies.reducers import sentinel, token_of
 from mpreg_lab.values.inspection.annotations import (
     annotations_of,
+    error_of_annotations,
     evaluated,
     has_scope,
     is_alias,
@@ -40,6 +42,8 @@ def with_annotations(kind: type, attributes: dict[str, Any]) -> dict[str, Any]:
             found["__annotations__"] = annotations
         else:  # A subclass of a TypedDict calls the function of its base.
             found["__annotate__"] = partial(_annotate, annotations)
+    elif "__annotations__" not in found and (failing := failing_annotations(kind)) is not None:
+        found["__annotate__"] = failing
     return found
 
 
@@ -47,6 +51,22 @@ def _annotate(annotations: dict[str, Any], form: int) -> dict[str, Any]:
     if form not in (_VALUE, _FORWARDREF):
         raise NotImplementedError(form)
     return dict(annotations)
+
+
+def failing_annotations(owner: type | FunctionType) -> Callable[[int], dict[str, Any]] | None:
+    """Return the `__annotate__` for a copy, if computing the annotations of the original raises an exception."""
+    error = error_of_annotations(owner)
+    if error is None:
+        return None
+    # Its attributes, such as the object that lacks a name, need not be picklable.
+    kind = next(
+        each for each in type(error).__mro__ if each.__module__ == "builtins" and "Unicode" not in each.__name__
+    )
+    return partial(_fail_to_annotate, kind, str(error))
+
+
+def _fail_to_annotate(kind: type[Exception], message: str, _form: int) -> dict[str, Any]:
+    raise kind(message)
 
 
 def with_readable_annotations(function: FunctionType) -> FunctionType:

@@ -208,6 +208,34 @@ def test_a_function_with_a_cache_forgets_what_it_has_computed_from_an_earlier_va
     assert seen == [1, 2]
 
 
+_READS_FILE = """
+import functools, os
+@functools.cache
+def rate(path): return path.read_text()
+class Shop:
+    @staticmethod
+    @functools.lru_cache(4)
+    def fee(path): return path.read_text()
+@functools.cache
+def model(): return os.urandom(8)
+def quote(path): return rate(path), Shop.fee(path), model()
+"""
+
+
+@pytest.mark.parametrize("place", ["module", "notebook"])
+def test_cache_clear_reaches_the_nodes_and_leaves_other_functions_alone(cluster, write, tmp_path, place):
+    variables = vars(write(_READS_FILE)) if place == "module" else notebook(_READS_FILE)
+    path, quote, seen = tmp_path / "rate", variables["quote"], []
+    for text in "123":
+        path.write_text(text)
+        seen += [cluster.submit(quote, path).result(), *cluster.map(lambda path: quote(path), [path])]
+        variables["rate"].cache_clear()
+        variables["Shop"].fee.cache_clear()
+
+    assert [rate + fee for rate, fee, _ in seen] == ["11", "11", "22", "22", "33", "33"]
+    assert len({model for *_, model in seen}) == 1
+
+
 _READS_ENVIRONMENT = """
 import functools, os
 def read(name): return os.environ.get(name)
