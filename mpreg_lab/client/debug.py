@@ -33,6 +33,7 @@ from mpreg_lab.errors import (
 )
 from mpreg_lab.step_context import CurrentStep, enter_step, leave_step
 from mpreg_lab.support import files
+from mpreg_lab.system.whole_files import write_whole
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.parts import variables_of
 from mpreg_lab.values.copies.copying import copied_arguments
@@ -161,7 +162,7 @@ class StepCall:
             None if self.exception is None else _buffers(Payload(self.exception)),
             seed=self._seed,
         )
-        files.user_path(path).write_bytes(msgspec.msgpack.encode(file))
+        write_whole(files.user_path(path), msgspec.msgpack.encode(file), private=True)  # Arguments can be secrets.
 
     def _report_success(self, value: object) -> None:
         terminal.write(

@@ -10,6 +10,8 @@ from contextlib import suppress
 from importlib.util import decode_source
 from pathlib import Path
 
+from mpreg_lab.system.whole_files import write_whole
+
 AnyPath = str | os.PathLike[str]
 
 MAX_FILE_BYTES = 64 << 20
@@ -108,9 +110,9 @@ def decode(data: str | bytes) -> str:
     return data.lstrip("\ufeff").replace("\r\n", "\n").replace("\r", "\n")
 
 
-def write_text(path: AnyPath, text: str) -> None:
+def write_text(path: AnyPath, text: str, *, private: bool = False) -> None:
     """Write a text as UTF-8, with the same line ends on all systems. Lone surrogates are written as their codes."""
-    user_path(path).write_text(text, encoding="utf-8", errors="backslashreplace", newline="")
+    write_whole(user_path(path), text.encode(errors="backslashreplace"), private=private)
 
 
 def _too_large(limit_bytes: int, path: AnyPath) -> OSError:

@@ -64,6 +64,11 @@ EXCLUDED: Mapping[str, Mapping[str, tuple[str, ...]]] = {
             "cluster/processes/test_processes.py::test_a_forked_child_ends_with_its_function",
             "cluster/processes/test_processes.py::test_nodes_exit_with_their_parent_even_if_a_fork_of_it_survives",
         ),
+        "It has no limit on the size of files, no modes and no /dev/fd": (
+            "input/test_failed_writes.py::test_no_export_destroys_a_file_on_a_full_disk",
+            "input/test_failed_writes.py::test_a_replaced_file_keeps_its_links_and_its_mode",
+            "input/test_failed_writes.py::test_a_pipe_receives_the_text",
+        ),
         "It has no sessions": (
             "cluster/processes/test_processes.py::test_an_interrupt_from_the_terminal_does_not_reach_nodes",
         ),
