@@ -68,7 +68,7 @@ class ViewGuard:
             if self.has_failed:
                 return
             self.has_failed = True
-        cause = line(Mask()(traceback.format_exception_only(error)[0]), 300)
+        cause = line(Mask().message(traceback.format_exception_only(error)[0]), 300)
         message = (
             f"The view of this run failed, so it is shown as text. The run is not affected. The cause: {cause}. "
             f"For a traceback, set the environment variable {STRICT_SETTING}=1\n"

@@ -79,8 +79,8 @@ def _plain(value: Any, mask: Mask, key: str = "") -> Any:
         return {name: _plain(each, mask, name) for name, each in value.items()}
     if isinstance(value, list | tuple):
         return value if key == "rows" else [_plain(each, mask) for each in value]
-    if isinstance(value, str) and key in _TEXTS_OF_ERRORS:
-        return mask(value)
+    if isinstance(value, str):
+        return mask.message(value) if key in _TEXTS_OF_ERRORS else mask(value)
     return _number(value) if isinstance(value, float) else value
 
 

@@ -356,11 +356,11 @@ class LoadTest:
             self._note_end_of_data()
             return False
         first = next(iter(self._failures.values()))
-        cause = f"{first.outcome}: {line(Mask()(first.message), 300)}"
+        cause = f"{first.outcome}: {line(Mask().message(first.message), 300)}"
         error = LoadTestError(f"the work only fails, so no load was applied. The first error was {cause}")
         for step in first.record.failed[:1]:
             if step.failure is not None and step.failure.traceback:
-                error.add_note(Mask()(step.failure.traceback).rstrip())
+                error.add_note(Mask().message(step.failure.traceback).rstrip())
         self._stop(RunStatus.FAILED, f"The work only fails: none of {counted(tries, 'request')} succeeded.", error)
         return False
 

@@ -80,7 +80,7 @@ def examples(measured: Measurement) -> list[tuple[str, Example]]:
     if (slowest := measured.slowest) is not None:
         found.append((f"Slowest request: {duration(slowest.latency_s)}", slowest))
     for example in measured.failures:
-        message = f": {line(Mask()(example.message), 90)}" if example.message else ""
+        message = f": {line(Mask().message(example.message), 90)}" if example.message else ""
         found.append((f"First {line(example.outcome, 40)}{message}", example))
     return found
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from mpreg_lab import terminal
+from mpreg_lab.client.exports import exported
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs.saved_run import SavedRun
 from mpreg_lab.errors import SavedRunError, require
-from mpreg_lab.support.files import AnyPath, decode, write_text
+from mpreg_lab.support.files import AnyPath, decode
 from mpreg_lab.view.drawing.charts import INK
 from mpreg_lab.workflow.record import FaultNote, RunStatus
 
@@ -107,11 +108,11 @@ class LoadResult:
 
     def to_html(self, path: AnyPath | None = None) -> str:
         """Return the finding, the charts and the levels as one HTML document. With a path, also write it."""
-        return _written(reports.document(self._measured), path)
+        return exported(reports.document(self._measured), path)
 
     def to_json(self, path: AnyPath | None = None) -> str:
         """Return the result with all its requests as JSON, which `from_json` loads. With a path, also write it."""
-        return _written(files.to_json(self._measured, self._requests), path)
+        return exported(files.to_json(self._measured, self._requests), path)
 
     @classmethod
     def from_json(cls, text: str | bytes) -> LoadResult:
@@ -159,12 +160,6 @@ class LoadComparison:
 
     def _repr_html_(self) -> str:
         return reports.comparison_html(self._tests)
-
-
-def _written(text: str, path: AnyPath | None) -> str:
-    if path is not None:
-        write_text(path, text)
-    return text
 
 
 def _figure(picture: str, title: str) -> Figure:

@@ -210,6 +210,7 @@ SEES_ONLY = {
         "workflow.warning_places",  # A view shows a warning at the same line as the cell does.
         "workflow.steps.keywords",
         "workflow.steps.masking",
+        "workflow.steps.variable_texts",
         "workflow.steps.names",
         "workflow.steps.notices",
         "workflow.steps.output_codec",

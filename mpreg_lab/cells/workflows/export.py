@@ -38,7 +38,10 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.plan import SENT_FUNCTION, expression_of, map_steps
 from mpreg_lab.workflow.steps.blocks import AFTER, UNPACKS, body_of, without_waits
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.step_options import STEP_OPTIONS, StepOption
+
+from .withheld import Withheld
 
 GATE = "after "
 """The beginning of the name of a step that only waits, so that others can wait for this one step."""
@@ -81,7 +84,7 @@ def _cell_of(workflow: Workflow) -> tuple[str, list[str]] | None:
     return None
 
 
-def to_notation(workflow: Workflow) -> str:
+def to_notation(workflow: Workflow, *, secrets: bool = False) -> str:
     """Return the workflow in the notation, which `parse_workflow` can parse.
 
     Arguments may be references, None, booleans, numbers, strings, bytes, and lists, tuples, sets and dicts of them. The
@@ -89,9 +92,17 @@ def to_notation(workflow: Workflow) -> str:
     members of another fan-out. Expressions with results keep the names of their variables. A cell with other
     statements is returned as it was written.
 
+    Args:
+        secrets: Whether to write secrets. Otherwise, the text has the names of variables, which `parse_workflow` needs.
+
     Raises:
         WorkflowError: If the notation cannot express a part of the workflow.
     """
+    text = _notation(workflow)
+    return text if secrets else Withheld()(text)
+
+
+def _notation(workflow: Workflow) -> str:
     if cell := _cell_of(workflow):
         return cell[0]
     workflow = map_steps(workflow, lambda step: msgspec.structs.replace(step, kwargs=without_waits(step.kwargs)))
@@ -453,17 +464,19 @@ def _unlike(group: Group, step: Step) -> WorkflowError:
 # --- Python -------------------------------------------------------------------------------------------------------
 
 
-def python_script(workflow: Workflow, doubts: Sequence[str] = ()) -> str:
+def python_script(workflow: Workflow, doubts: Sequence[str] = (), *, secrets: bool = False) -> str:
     """Return a script that defines `workflow`, and runs it when started from the command line.
 
     Args:
         doubts: The warnings of its run. The script repeats them, because it lacks the functions that they come from.
+        secrets: Whether to write secrets. Otherwise, the script reads them from environment variables.
 
     Raises:
         WorkflowError: If an argument cannot be written as a Python literal. Names the step and the argument.
     """
     if any(step.after and step.name.startswith(GATE) for step in workflow.steps):
         workflow = _with_named_waits(workflow)
+    withheld = None if secrets else Withheld()
     expressions = [step for step in _all_steps(workflow).values() if expression_of(step) is not None]
     if cell := _cell_of(workflow):
         functions = {step.function.partition(".")[0] for step in _all_steps(workflow).values()}
@@ -474,13 +487,13 @@ def python_script(workflow: Workflow, doubts: Sequence[str] = ()) -> str:
                 f"the cell uses {name!r}, for which Python has no literal. Define or load it in the cell"
             )
     if cell or expressions or isinstance(workflow, GrowingWorkflow):
-        text = to_notation(workflow)
+        text = _notation(workflow) if withheld is None else withheld(_notation(workflow))
         quoted = repr(text) if '"""' in text else f'r"""\n{text}"""'
-        names = _variables(() if cell else expressions)
-        lines = [f"text = {quoted}", f"workflow = parse_workflow(text, {names}).workflow"]
+        names = _variables(() if cell else expressions, withheld.names if withheld else ())
+        lines = [f"workflow = parse_workflow(text, {names}).workflow"]
         if workflow.keep != "all":
             lines.append(f"workflow = workflow.keeping({workflow.keep!r})")
-        return _script("parse_workflow", lines, doubts)
+        return _script("parse_workflow", [f"text = {quoted}", *_without(withheld, lines)], doubts, withheld)
     uses_group = ["Group, "] if workflow.groups else []
     uses_ref = ["Ref, "] if any(map(inputs_of, workflow.steps)) else []
     parts = ["    [", *(f"        {_step(step)}," for step in workflow.steps), "    ],"]
@@ -493,12 +506,16 @@ def python_script(workflow: Workflow, doubts: Sequence[str] = ()) -> str:
     if workflow.keep != "all":
         parts.append(f"    keep={workflow.keep!r},")
     imports = f"{''.join(uses_group)}{''.join(uses_ref)}Step, Workflow"
-    return _script(imports, ["workflow = Workflow(", *parts, ")"], doubts)
+    return _script(imports, _without(withheld, ["workflow = Workflow(", *parts, ")"]), doubts, withheld)
 
 
-def _variables(expressions: Iterable[Step]) -> str:
-    """Return a dict of the variables in expressions that are not results. Its values are literals."""
-    values: dict[str, str] = {}
+def _without(withheld: Withheld | None, lines: list[str]) -> list[str]:
+    return lines if withheld is None else [withheld("\n".join(lines))]
+
+
+def _variables(expressions: Iterable[Step], secrets: Iterable[str]) -> str:
+    """Return a dict of the secrets, and of the variables in expressions that are not results, with their literals."""
+    values = {repr(name): name for name in secrets}
     for step in expressions:
         for name, value in zip(inspect.signature(step.args[0]).parameters, step.args[1:], strict=True):
             if _is_name(name) and not _has_reference(value) and value is not getattr(builtins, name, None):
@@ -506,16 +523,19 @@ def _variables(expressions: Iterable[Step]) -> str:
     return _container(dict, [*values, *values.values()])
 
 
-def _script(imports: str, lines: Iterable[str], doubts: Sequence[str]) -> str:
-    warnings = [f"The exported run has warned: {doubt}" for doubt in doubts]
+def _script(imports: str, lines: Iterable[str], doubts: Sequence[str], withheld: Withheld | None) -> str:
+    warnings = [f"The exported run has warned: {Mask().message(doubt)}" for doubt in doubts]
+    secrets = [f'{name} = os.environ["{name.upper()}"]' for name in (withheld.names if withheld else ())]
     return "\n".join(
         [
             '"""A workflow that was exported from a run. Run it on a cluster: python FILE ws://HOST:PORT"""',
             "",
+            *(["import os"] if secrets else []),
             "import sys",
             "",
             f"from mpreg_lab import Client, {imports}",
             "",
+            *(["# The export has left out these secrets.", *secrets, ""] if secrets else []),
             *lines,
             "",
             'if __name__ == "__main__":',

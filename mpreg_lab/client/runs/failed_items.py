@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Self, TypeVar
 from mpreg_lab.client.blocking import NoteOfStep, hide_internal_frames
 from mpreg_lab.errors import DebugError
 from mpreg_lab.values.packing.error_pickling import notes_of
-from mpreg_lab.view.formats.values import item_text, masked_args
+from mpreg_lab.view.formats.values import item_text, masked_args, with_item_first
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.keywords import written_kwargs
@@ -100,8 +100,8 @@ def item_note(step: Step) -> ItemNote | None:
             args = contents_of(function)[1:]
         args = masked_args(function, tuple(args))
     kwargs = list(written_kwargs(step.kwargs))
-    texts = [item_text(value) for value in args[:_FEW]]
-    texts += [f"{name}={item_text(Mask()(value, name))}" for name, value in kwargs[:_FEW]]
+    texts = [item_text(value) for value in with_item_first(args[:_FEW])]
+    texts += [f"{name}={item_text(Mask().argument(value, name))}" for name, value in kwargs[:_FEW]]
     if not texts:
         return None
     if len(args) > _FEW or len(kwargs) > _FEW:

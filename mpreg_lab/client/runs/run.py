@@ -18,6 +18,7 @@ from msgspec.structs import replace
 
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames, in_a_thread, wait, wait_async
+from mpreg_lab.client.exports import exported
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.engine.driver import LIVE_S
 from mpreg_lab.engine.memory import SMALL_BYTES
@@ -45,7 +46,6 @@ from mpreg_lab.log_records import deliver
 from mpreg_lab.protocol.messages import RemoteResult, RunDone
 from mpreg_lab.protocol.mpreg import raised
 from mpreg_lab.step_context import CurrentStep, cancel_with_step
-from mpreg_lab.support import files
 from mpreg_lab.support.user_warnings import user_line, warn_caller
 from mpreg_lab.types import FunctionName, NodeName, RunId, StepName
 from mpreg_lab.values.copies.differences import warn_again
@@ -866,11 +866,13 @@ class Run(SavedRun):
     def _source_text(self) -> str:
         return self.cell[0]
 
-    def to_python(self, path: str | PathLike[str] | None = None) -> str:
+    def to_python(self, path: str | PathLike[str] | None = None, *, secrets: bool = False) -> str:
         """Return a Python script that runs the same workflow on any cluster with the same functions.
 
         Args:
             path: A file to which the script is also written.
+            secrets: Whether to write secrets, into a file that only you can read. Otherwise, the script reads them
+                from environment variables.
 
         Raises:
             WorkflowError: If an argument cannot be written as a Python literal, such as a DataFrame. Names the step and
@@ -883,14 +885,12 @@ class Run(SavedRun):
                 raise WorkflowError(f"step {step.name!r} cannot be exported: {why}", step=step.name)
         doubts = [notice.text for notice in self.notices if notice.kind != NoticeKind.ASSIGNMENT]
         try:
-            text = python_script(self._workflow_to_repeat(), doubts)
+            text = python_script(self._workflow_to_repeat(), doubts, secrets=secrets)
         except WorkflowError:
             if self._without_stages is None:
                 raise
-            text = python_script(self._without_stages(), doubts)
-        if path is not None:
-            files.write_text(path, text)
-        return text
+            text = python_script(self._without_stages(), doubts, secrets=secrets)
+        return exported(text, path, secrets=secrets)
 
     def __reduce_ex__(self, protocol: object) -> NoReturn:
         raise UnserialisableRunError(

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import warnings
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import copy_context
 from decimal import Decimal
@@ -12,6 +11,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 from mpreg_lab import runtime
 from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.exports import exported
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.errors import DebugError, MpregError, SavedRunError, UnknownStepError, require
@@ -20,7 +20,7 @@ from mpreg_lab.support import files
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.view.formats.style import line, listed
+from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.alerts import notices_of
 from mpreg_lab.view.summaries.cell_lines import by_lines, is_drawn, visible_results
 from mpreg_lab.view.summaries.iterations import IterationsRecord
@@ -430,7 +430,7 @@ class SavedRun:
         scene = file_scene(record)
         if scene.loops:
             self._saved_variables(record, is_report=False)  # It loads the results that tables show.
-        return _written(svg(scene, record, title=line(record.name) or "Workflow"), path)
+        return exported(svg(scene, record, title=line(record.name) or "Workflow"), path)
 
     def to_html(self, path: AnyPath = None) -> str:
         """Return a report with the date, source, results, tables and figures, as one HTML document for any browser."""
@@ -442,7 +442,7 @@ class SavedRun:
         figures = figures_in(printed for _, printed in sorted(self._whole_output().items()))
         results = {name: value for name, value in results.items() if not (figures and is_drawn(record, name, value))}
         with DRAWING:
-            return _written(run_page(record, results, self._source_text, variables, figures), path)
+            return exported(run_page(record, results, self._source_text, variables, figures), path)
 
     def _reported_results(self, record: RunRecord) -> Mapping[str, object]:
         results = self.shown_results()
@@ -461,37 +461,32 @@ class SavedRun:
         """Return the dependency graph with the status of the steps, as a Mermaid flowchart for Markdown pages."""
         from mpreg_lab.view.reports.files import mermaid
 
-        return _written(mermaid(self._drawn), path)
+        return exported(mermaid(self._drawn), path)
 
     def to_dot(self, path: AnyPath = None) -> str:
         """Return the dependency graph with the status of the steps, in the DOT language of Graphviz."""
         from mpreg_lab.view.reports.files import dot
 
-        return _written(dot(self._drawn), path)
+        return exported(dot(self._drawn), path)
 
     def to_trace(self, path: AnyPath = None) -> str:
         """Return a trace as JSON for ui.perfetto.dev, which shows nodes as processes and slots as threads."""
         from mpreg_lab.view.reports.files import trace
 
-        return _written(trace(self._drawn), path)
+        return exported(trace(self._drawn), path)
 
-    def to_json(self, path: AnyPath = None) -> str:
+    def to_json(self, path: AnyPath = None, *, secrets: bool = False) -> str:
         """Return the run as JSON, which `Run.from_json` loads.
 
         Results that JSON supports are saved completely. Others, such as DataFrames, are saved as previews.
-        Secrets are not masked, but a warning names them.
+
+        Args:
+            secrets: Whether to keep secrets, which are masked otherwise. Only you can then read the file.
         """
-        from mpreg_lab.view.reports.files import secrets_in, to_json
+        from mpreg_lab.view.reports.files import to_json
 
         record = with_other_lines(self._still) if self.record.loop is None else self._drawn
-        results = self._requested_results()
-        if names := secrets_in(record, results):
-            warnings.warn(
-                f"the JSON of this run contains what may be a secret: {listed(map(repr, names), 8)}. "
-                "To share the run without it, use to_html()",
-                stacklevel=2,
-            )
-        return _written(to_json(record, results), path)
+        return exported(to_json(record, self._requested_results(), secrets=secrets), path, secrets=secrets)
 
     def __repr__(self) -> str:
         return self._text("SavedRun")
@@ -633,12 +628,6 @@ def _figures() -> Any:
     from mpreg_lab.view.reports import figures
 
     return figures
-
-
-def _written(text: str, path: AnyPath) -> str:
-    if path is not None:
-        files.write_text(path, text)
-    return text
 
 
 class OtherRun(SavedRun):

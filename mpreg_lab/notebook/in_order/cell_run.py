@@ -15,6 +15,7 @@ from os import PathLike
 from typing import TYPE_CHECKING, Any, NamedTuple, Self
 
 from mpreg_lab.client.blocking import hide_internal_frames
+from mpreg_lab.client.exports import exported
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs import failed_items
 from mpreg_lab.errors import DebugError, RunError, SavedRunError, StepSkippedError, UnknownStepError, WorkflowError
@@ -24,7 +25,6 @@ from mpreg_lab.notebook.lineage.executions import Execution
 from mpreg_lab.notebook.parallel.observed_run import CellVariables, ObservedRun
 from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression
 from mpreg_lab.step_context import CurrentStep
-from mpreg_lab.support import files
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedRecord
 from mpreg_lab.view.summaries.tables import items_frame
@@ -451,19 +451,17 @@ class CellRun(ObservedRun):
         runs = self._ended.runs
         return runs[0]() if len(runs) == 1 else None
 
-    def to_python(self, path: str | PathLike[str] | None = None) -> str:
+    def to_python(self, path: str | PathLike[str] | None = None, *, secrets: bool = False) -> str:
         """Return a Python script that runs the lines of the cell as steps. See `Run.to_python`."""
         from mpreg_lab.cells.workflows.export import python_script
 
         if (run := self._only_run()) is not None:
-            return run.to_python(path)
+            return run.to_python(path, secrets=secrets)
         try:
-            text = python_script(self.workflow, [])
+            text = python_script(self.workflow, secrets=secrets)
         except WorkflowError:  # A script needs the values of the calls inside arguments.
-            text = python_script(self._ended.to_workflow(False), [])
-        if path is not None:
-            files.write_text(path, text)
-        return text
+            text = python_script(self._ended.to_workflow(False), secrets=secrets)
+        return exported(text, path, secrets=secrets)
 
 
 def _names(*names: str) -> ast.expr:

@@ -639,6 +639,7 @@ def _export(
     *,
     format: str | None = None,
     force: bool = False,
+    secrets: bool = False,
     cluster: str | None = None,
 ) -> None:
     """Write a run or a load test to a file. The name of the file determines the format: `%mpreg export run.svg`.
@@ -647,6 +648,7 @@ def _export(
         file: The file to write
         format: The format, whatever the name of the file
         force: Replace an existing file
+        secrets: Keep secrets in a .json or .py file, which only you can read
     """
     path = files.user_path(file)
     name = format or _format_of(path)
@@ -659,12 +661,14 @@ def _export(
             raise MagicError(f"%mpreg export: a load test is written as .html or .json, not as {name}")
     if write is None:
         raise MagicError(_ONLY_RECORD.format("export", "be written as a script"))
+    if secrets and not (isinstance(exported, SavedRun) and name in ("json", "python")):
+        raise MagicError("%mpreg export: only the .json or .py file of a run can have secrets. Remove --secrets")
     if path.is_dir():
         raise MagicError(f"%mpreg export: {path} is a folder. Name a file in it: {path / 'run'}{endings[0]}")
     if path.exists() and not force:
         raise MagicError(f"%mpreg export: {path} exists. Replace it with --force")
     try:
-        write(path)
+        write(path, **({"secrets": True} if secrets else {}))
     except OSError as exc:
         raise MagicError(f"%mpreg export: {path} cannot be written: {exc.strerror}") from exc
     notebook.say(f"wrote {path}: {what}")

@@ -212,10 +212,16 @@ def call_text(step: Step | None, *, with_results: bool = True) -> str:
     """
     if step is None:
         return ""
-    named = [("", value) for value in _written_args(step)[:_FEW_ITEMS]]
-    named += [(f"{name}=", Mask()(value, name)) for name, value in islice(written_kwargs(step.kwargs), _FEW_ITEMS)]
+    named = [("", value) for value in with_item_first(_written_args(step)[:_FEW_ITEMS])]
+    mask, kwargs = Mask(), islice(written_kwargs(step.kwargs), _FEW_ITEMS)
+    named += [(f"{name}=", mask.argument(value, name)) for name, value in kwargs]
     texts = [name + item_text(value) for name, value in named if with_results or not _shows_result(value)]
     return line(", ".join(texts), _ITEM_WIDTH)
+
+
+def with_item_first(args: Sequence[Any]) -> list[Any]:
+    """Return the arguments of an item of a loop. Those after the first may be the same for all, as a password is."""
+    return [*args[:1], *map(Mask().argument, args[1:])]
 
 
 def _shows_result(value: Any) -> bool:
@@ -534,8 +540,11 @@ def arguments(
         record: The record of the step's run, which has the titles of the steps of stages.
     """
     named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(written_kwargs(step.kwargs))
+    mask = Mask()
+    is_item = step.name.endswith("]") and record is not None and record.cell is not None  # See `masked_step`.
     shown = tuple(
-        Argument(line(name, 40), _pieces(Mask()(value, name), index, limit, record)) for name, value in named[:_MOST]
+        Argument(line(name, 40), _pieces((mask if is_item else mask.argument)(value, name), index, limit, record))
+        for name, value in named[:_MOST]
     )
     more = len(named) - _MOST
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown

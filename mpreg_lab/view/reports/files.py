@@ -33,6 +33,7 @@ from mpreg_lab.workflow.steps.notices import Notice
 from mpreg_lab.workflow.steps.text import plain
 
 _DEEPEST = 50
+_TEXTS_OF_ERRORS = ("message", "traceback", "printed", "text", "problem")
 _SHOWN = 4000
 """The maximum number of characters of a result that has no JSON form."""
 
@@ -75,8 +76,12 @@ class _File(_Title):
     """Left out if there are none. Format 1 has none."""
 
 
-def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
-    """Return the run as JSON text. Results that JSON does not support are stored as a preview."""
+def to_json(record: RunRecord, results: Mapping[str, object], *, secrets: bool = False) -> str:
+    """Return the run as JSON text. Results that JSON does not support are stored as a preview.
+
+    Args:
+        secrets: Whether to keep them.
+    """
     table = record.table
     fields = ("name", "status", "now_s", "duration_s", "nodes", "groups", "faults", "began_at", "earlier_s")
     file = _File(
@@ -93,39 +98,54 @@ def to_json(record: RunRecord, results: Mapping[str, object]) -> str:
         notices=notices_of(record) or msgspec.UNSET,
         **{name: getattr(record, name) for name in fields},
     )
+    if secrets:
+        data = msgspec.to_builtins(file)
+    else:
+        mask = Mask()
+        file.groups = tuple(_masked_group(group, mask) for group in file.groups)
+        shown, file.results = [_masked_result(result, mask) for result in file.results], []
+        data = _masked_texts(msgspec.to_builtins(file), mask) | {"results": msgspec.to_builtins(shown)}
     # Names and printed output can contain surrogates.
-    return msgspec.json.format(msgspec.json.encode(encodable(msgspec.to_builtins(file))), indent=1).decode() + "\n"
+    return msgspec.json.format(msgspec.json.encode(encodable(data)), indent=1).decode() + "\n"
 
 
-def secrets_in(record: RunRecord, results: Mapping[str, object]) -> list[str]:
-    """Return the names of the secrets that `to_json` writes."""
-    mask = Mask()
-    for group in record.groups:
-        mask.columns(group.parameters)
-    for name, value in results.items():
-        if _is_json(value):
-            _visit(mask, name, [value])
-        else:
-            masked(rounded_preview(value, _SHOWN), name, mask)
-    return sorted(mask.names)
+def _masked_group(group: Group, mask: Mask) -> Group:
+    return msgspec.structs.replace(group, parameters=mask.columns(group.parameters))
 
 
-def _visit(mask: Mask, name: str, values: Sequence[Any]) -> None:
-    """Mask the values that have one name. Those of a key in several dicts are a column, as in their table."""
-    plain: list[object] = []
-    inner: dict[str, list[object]] = {}
-    for value in values:
+def _masked_result(result: _Result, mask: Mask) -> _Result:
+    if result.shown is not None:
+        return _Result(result.name, shown=masked(result.shown, result.name, mask))
+    return _Result(result.name, _masked_values([result.value], result.name, mask)[0])
+
+
+def _masked_values(values: Sequence[Any], name: str, mask: Mask) -> list[Any]:
+    """Mask the JSON values that have one name. Those of a key in several dicts are a column, as in their table."""
+    found = list(mask.column(values, name, are_results=True))
+    columns: dict[str, list[dict[str, Any]]] = {}
+    for position, value in enumerate(values):
         if type(value) is list:
-            _visit(mask, name, value)
-        elif type(value) is not dict:
-            plain.append(value)
-        elif not are_word_counts(list(value.values()), list(value)):
-            plain += value.values()
-            for key, item in value.items():
-                inner.setdefault(key, []).append(item)
-    mask.column(plain, name, are_results=True)
-    for key, items in inner.items():
-        _visit(mask, key, items)
+            found[position] = _masked_values(value, name, mask)
+        elif type(value) is dict and not are_word_counts(list(value.values()), list(value)):
+            items = mask.column(list(value.values()), name, are_results=True)
+            copy = found[position] = dict(zip(map(mask, value), items, strict=True))
+            for key in copy:
+                columns.setdefault(key, []).append(copy)
+    for key, rows in columns.items():
+        for row, item in zip(rows, _masked_values([row[key] for row in rows], key, mask), strict=True):
+            row[key] = item
+    return found
+
+
+def _masked_texts(value: Any, mask: Mask, key: str = "") -> Any:
+    """Mask all texts of the record, including the names of steps and files."""
+    if isinstance(value, dict):
+        return {name: _masked_texts(each, mask, name) for name, each in value.items()}
+    if isinstance(value, list | tuple):
+        return [_masked_texts(each, mask) for each in value]
+    if isinstance(value, str):
+        return mask.message(value) if key in _TEXTS_OF_ERRORS else mask(value)
+    return value
 
 
 def _awaited(table: StepTable, key: int) -> tuple[StepName, ...]:

@@ -121,7 +121,7 @@ def run_page(
         summary = "Source" if source else "Outline"
         head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
     # A cell has these sentences above its view, whose header has them only as a tooltip.
-    head += [f'<p style="{_WARNING}">{escape(Mask()(plain(notice.text)))}</p>' for notice in notices_of(record)]
+    head += [f'<p style="{_WARNING}">{escape(Mask().message(plain(notice.text)))}</p>' for notice in notices_of(record)]
     view = run_html(record, results, rich=True, variables=variables, figures=figures)
     return page(title, f"<header>{''.join(head)}</header>{view}")
 
@@ -306,9 +306,9 @@ def _with_code(text: str) -> str:
 def _error(record: RunRecord, group: FailureGroup) -> str:
     name, failure = record.table.names[group.steps[0]], record.table.failure[group.steps[0]]
     head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
-    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(Mask()(plain(failure.message)), _TEXT))}</div>'
+    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(Mask().message(plain(failure.message)), _TEXT))}</div>'
     text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
-    if len(parts := trace_parts(trace := Mask()(plain(failure.traceback)))) > 1:
+    if len(parts := trace_parts(trace := Mask().message(plain(failure.traceback)))) > 1:
         text += _pre(str(own_frame(trace) or ""))
     return text + (_folded("Traceback", _pre(folded_trace(parts)[-_TEXT:])) if trace else "")
 
@@ -521,7 +521,7 @@ def _events(record: RunRecord) -> str:
             row.what,
             line(name_of(record, row.step) if row.step else "", 40),
             line(row.node or "", 40),
-            line(mask(row.text), 120),
+            line(mask.message(row.text), 120),
         )
         for row in rows[-_EVENTS:]
     ]

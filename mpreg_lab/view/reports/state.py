@@ -569,7 +569,7 @@ def _linked_rows(
 
 
 def _printable(event: EventRow, mask: Mask) -> EventRow:
-    return msgspec.structs.replace(event, text=mask(event.text), node=event.node and NodeName(line(event.node)))
+    return msgspec.structs.replace(event, text=mask.message(event.text), node=event.node and NodeName(line(event.node)))
 
 
 def _pictures(record: RunRecord, name: str, results: Mapping[str, object]) -> list[int]:
@@ -589,9 +589,9 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
     text, failure = plain(step.printed), None
     if step.failure is not None:
         # The exception is at the end of a traceback.
-        trace = Mask()(plain(step.failure.traceback))
+        trace = Mask().message(plain(step.failure.traceback))
         kept = trace if len(trace) <= limit else "…" + trace[-limit:]
-        message = clip(Mask()(plain(step.failure.message)), limit)
+        message = clip(Mask().message(plain(step.failure.message)), limit)
         failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
     return StepDetail(
         failure=failure,

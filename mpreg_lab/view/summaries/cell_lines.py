@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
-from typing import NamedTuple
+from itertools import islice
+from numbers import Number
+from types import FunctionType
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -12,17 +16,21 @@ from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.values import is_picture, is_rich
 from mpreg_lab.workflow.cell_lines import CellLines
-from mpreg_lab.workflow.model import SENT_FUNCTION, Step
+from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, StepRecord, StepStatus, StepTable
+from mpreg_lab.workflow.steps import masking
+from mpreg_lab.workflow.steps.keywords import written_kwargs
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.output_codec import has_pictures, has_warning
+from mpreg_lab.workflow.steps.variable_texts import MOST_SETTINGS
 from mpreg_lab.workflow.warning_places import with_warnings_at
 
 from .iterations import IterationsRecord
 from .skipped_calls import with_skipped_calls
 from .whole_cell import with_other_lines
 
+_FIRST_NAME = re.compile(r"\w*")
 _MOST_NEEDS = 50
 """A helper with more inputs passes on one of each fan-out. Between two fan-outs, all of them would be too many."""
 
@@ -261,16 +269,51 @@ def why_it_waits(record: RunRecord, row: int) -> str:
 
 
 def masked_step(record: RunRecord, step: Step) -> Step:
-    """Hide the secrets among the arguments of a step whose names only its line has, as in `login(password)`."""
+    """Replace the arguments that a step has from variables by their code, as in `login(pw)`, if they may have texts.
+
+    Literals, numbers, tables and the items of a sweep stay.
+    """
     lines = {} if record.cell is None else record.cell.lines
-    found = lines.get(step.name) or lines.get(step.name.rpartition("[")[0])
-    if found is None or not found.arguments:
+    name = step.name if step.name in lines else step.name.rpartition("[")[0]
+    if (found := lines.get(name)) is None or not masking.is_on:
         return step
-    mask = Mask()
+    mask, group = Mask(), record.group(name)
+    items = {} if group is None else group.parameters
+
+    def shown(value: object, code: str | None) -> object:
+        if code is None:
+            return value
+        is_item = _FIRST_NAME.match(code)[0] in items  # type: ignore[index]  # It matches any text.
+        return mask(value, code) if is_item or not _may_have_text(value) else _Code(code)
+
     first = -1 if step.function == SENT_FUNCTION else 0
-    args = tuple(mask(value, found.arguments.get(str(at))) for at, value in enumerate(step.args, first))
-    kwargs = {name: mask(value, found.arguments.get(name)) for name, value in step.kwargs.items()}
-    return replace(step, args=args, kwargs=kwargs) if mask.names else step
+    codes = found.arguments
+    if found.is_code:
+        names = step.args[0].__code__.co_varnames if first and type(step.args[0]) is FunctionType else ()
+        codes = {str(at): each for at, each in enumerate(names)}
+        codes |= {key: key for key, _ in written_kwargs(step.kwargs)}
+    args = tuple(shown(value, codes.get(str(at))) for at, value in enumerate(step.args, first))
+    kwargs = {key: shown(value, codes.get(key)) for key, value in written_kwargs(step.kwargs)}
+    return replace(step, args=args, kwargs=kwargs)
+
+
+class _Code:
+    """Stands for an argument in views."""
+
+    def __init__(self, text: str) -> None:
+        self._text = text
+
+    def __repr__(self) -> str:
+        return self._text
+
+
+def _may_have_text(value: Any) -> bool:
+    """Whether a view of a value may show a text. Of tables and arrays, it shows the size."""
+    if type(value) in (list, tuple, set, frozenset, dict):
+        parts = islice(value.values() if type(value) is dict else value, MOST_SETTINGS)
+        return any(type(part) in (list, dict) or _may_have_text(part) for part in parts)
+    is_plain = value is None or isinstance(value, Number | range | Ref | type | FunctionType)
+    return isinstance(value, str) or not (is_plain or hasattr(type(value), "shape"))
 
 
 def visible_results(record: RunRecord, results: Mapping[str, object], *, has_output: bool) -> Mapping[str, object]:

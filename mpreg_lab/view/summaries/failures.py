@@ -68,7 +68,7 @@ def _others(record: RunRecord, rows: list[int]) -> tuple[str, ...]:
         names = listed((_short_name(record, table.names[row]) for row in others), 4)
         return (f"The same error in {counted(len(others), 'more step')}: {names}",)
     shown = (
-        f"  {line(title_of(record, table.names[row]))}: {line(Mask()(table.failure[row].message), 160)}"
+        f"  {line(title_of(record, table.names[row]))}: {line(Mask().message(table.failure[row].message), 160)}"
         for row in others[:_MESSAGES]
     )
     more = [f"  and {len(others) - _MESSAGES:,} more"] if len(others) > _MESSAGES else []

@@ -3,16 +3,25 @@
 A secret is known by its name: that of its parameter, key or column, of its part of a URL, or of the variable of the
 notebook or the environment that holds it. `key`, `token` and `credential` also name ordinary things, so their values
 decide. A column tells more than one value: among words, `GPT-4o` is a word too.
+
+The texts of all other variables are replaced by their names, depending on where they stand:
+
+| place                            | method              | hidden texts                              |
+| -------------------------------- | ------------------- | ----------------------------------------- |
+| results and items                | `Mask()(value)`     | those with a random part                  |
+| errors, and the code of exports  | `message`, `pieces` | also what may be a password               |
+| other arguments                  | `argument`          | all                                       |
 """
 
 from __future__ import annotations
 
 import os
 import re
-import sys
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Literal
+
+from .variable_texts import MOST_SETTINGS, Held, held_texts, is_in_code, is_path, random_parts, variables
 
 is_on = True
 """False after `%mpreg config mask off`."""
@@ -20,9 +29,14 @@ is_on = True
 _HIDDEN = "•••"
 _SHORTEST = 8
 """A shorter secret is only hidden under its name. In other texts, it could occur by chance."""
-_MOST_SETTINGS = 30
-"""A longer list or dict of the notebook is data, which would take too long to search for each label."""
+_SHORTEST_PASSWORD = 6
+"""Errors and exports lack shorter texts too, if these stand there as words."""
+_LONGEST_ARGUMENT = 10_000
+"""A longer text is only searched where a view shows it."""
 
+_NUMBERS = re.compile(r"[-+.,:/\d T]+")
+_PLAIN_NAME = re.compile(r"[a-z]+(_[a-z]+)?|https?://[\w.:-]+(/[a-z]+|/v\d)*/?")
+"""A column, or the address of a service."""
 _WORDS = re.compile(r"[A-Z]+(?![a-z])|[A-Z]?[a-z]+")
 _NAMES: dict[Literal["password", "secret", "credential", "pwd", "token", "key"], re.Pattern[str]] = {
     "password": re.compile(r"(pass(word|wd|phrase)s?|_pwd|(db|smtp|user)_pass)$"),
@@ -128,6 +142,41 @@ class Mask:
                 value = pattern.sub(self._hide_part, value)
         return value
 
+    def message(self, text: str) -> str:
+        """Return an error or a traceback. A library may quote any argument there."""
+        text = self(text)
+        for secret, holder in self._passwords.items() if is_on else ():
+            if secret in text:
+                text = re.sub(_as_word(secret), f"${holder}".replace("\\", "/"), text)
+        return text
+
+    def argument(self, value: Any, name: object = "", depth: int = 3) -> Any:
+        """Return an argument that is no item of a loop. Any text that a variable has is replaced by its name."""
+        kind = type(value)
+        if not is_on or not depth:
+            return value
+        if kind is str and len(value) <= _LONGEST_ARGUMENT:
+            return f"${self._holders[value]}" if value in self._holders else self.message(self(value, name))
+        if kind in (list, tuple) and len(value) <= MOST_SETTINGS:
+            return kind(self.argument(item, "", depth - 1) for item in self(value, name))
+        if kind is dict and len(value) <= MOST_SETTINGS:
+            return {key: self.argument(item, key, depth - 1) for key, item in value.items()}
+        return self(value, name)
+
+    def pieces(self, text: str, name: str = "") -> list[tuple[str, str]]:
+        """Divide a text of exported code. A secret comes with the name of its variable, and other pieces with none."""
+        if not is_on:
+            return [(text, "")]
+        known = self._passwords | self._known
+        if text in known or _is_secret(name, text):
+            return [(text, known.get(text, name))]
+        inside = sorted((secret for secret in known if secret in text), key=len, reverse=True)
+        patterns = [re.escape(secret) if secret in self._known else _as_word(secret) for secret in inside]
+        found = re.split(f"({'|'.join(patterns)})", text) if inside else [text]
+        pieces = [(piece, known.get(piece, "")) for piece in found if piece]
+        rest = "".join(_HIDDEN if holder else piece for piece, holder in pieces)
+        return pieces if self(rest) == rest else [(text, name or "secret")]
+
     def column(self, cells: Sequence[Any], name: str, *, are_results: bool = False) -> Sequence[Any]:
         """Do the same for many values, of which each text is only searched once.
 
@@ -160,15 +209,42 @@ class Mask:
     def _known(self) -> dict[str, str]:
         """The secrets in the variables of the notebook and the environment, with their names. The longest is first."""
         found: dict[str, str] = {}
-        for name, value in getattr(sys.modules.get("__main__"), "__dict__", {}).copy().items():
-            if type(value) is str and _is_secret(str(name), value) and _is_distinctive(value):
+        for name, value in variables().items():
+            if type(value) is str and _is_secret(name, value) and _is_distinctive(value):
                 found[value] = name
-            elif type(value) in (dict, list, tuple) and not str(name).startswith("_"):
-                for secret, path in _in_settings(value, str(name), depth=2):
+            elif type(value) in (dict, list, tuple):
+                for secret, path in _in_settings(value, name, depth=2):
                     found.setdefault(secret, path)
+        for held in self._held:
+            if (parts := random_parts(held.text)) and not (_DIGEST.fullmatch(held.text) and self._is_id(held)):
+                for secret in (held.text, *parts):  # An error may quote only the end of a URL.
+                    found.setdefault(secret, held.holder)
         for name, text in os.environ.copy().items():
             found.update(dict.fromkeys(_in_environment(name, text), name))
         return dict(sorted(found.items(), key=lambda pair: -len(pair[0])))
+
+    @cached_property
+    def _held(self) -> list[Held]:
+        return held_texts()
+
+    @cached_property
+    def _holders(self) -> dict[str, str]:
+        """The variable of each text, except for items. The variable of a loop keeps the last one."""
+        items = {held.text for held in self._held if held.is_item and is_in_code(held.text)}
+        return {held.text: held.holder for held in reversed(self._held) if held.text and held.text not in items}
+
+    @cached_property
+    def _passwords(self) -> dict[str, str]:
+        """The texts of variables that may be secrets without a random part. The longest is first."""
+        found = [(text, holder) for text, holder in self._holders.items() if _may_be_password(text)]
+        return dict(sorted(found, key=lambda pair: -len(pair[0])))
+
+    def _is_id(self, held: Held) -> bool:
+        """Whether a digest is in a list of digests, such as the commits of a sweep."""
+        if held.is_item:
+            prefix = held.holder.rpartition(".")[0] + "."
+            return all(_DIGEST.fullmatch(each.text) for each in self._held if each.holder.startswith(prefix))
+        return any(each.is_item and each.text == held.text and self._is_id(each) for each in self._held)
 
     def _hide(self, secret: Any, name: str) -> str:
         if str(secret).startswith(_HIDDEN) or secret in {f"${holder}" for holder in self._known.values()}:
@@ -202,10 +278,22 @@ def may_name_secret(name: object) -> bool:
     return isinstance(name, str) and _kind(name) is not None
 
 
+def _as_word(text: str) -> str:
+    """Return a pattern for a text that is no part of a longer word."""
+    return rf"(?<!\w){re.escape(text)}(?!\w)"
+
+
+def _may_be_password(text: str) -> bool:
+    """Whether the text of a variable may be a password. Words are none if the notebook's code has them anyway."""
+    if len(text) < _SHORTEST_PASSWORD or is_path(text) or _NUMBERS.fullmatch(text):
+        return False
+    return not is_in_code(text) or not (" " in text or _is_plain_language(text) or _PLAIN_NAME.fullmatch(text))
+
+
 def _in_settings(settings: Any, path: str, depth: int) -> Iterator[tuple[str, str]]:
     """Yield the secrets in a small dict or list, with paths such as `config.api_key` and `api_keys.0`."""
     is_dict = type(settings) is dict
-    if len(settings) > _MOST_SETTINGS or not (is_dict or _kind(path)):
+    if len(settings) > MOST_SETTINGS or not (is_dict or _kind(path)):
         return
     for key, value in settings.copy().items() if is_dict else enumerate(settings):
         name = key if is_dict else path

@@ -111,8 +111,7 @@ DATA = {
 }
 
 
-@pytest.mark.filterwarnings("error:.*secret")
-def test_words_and_ids_in_results_are_shown_and_give_no_warning(cell, shell, monkeypatch):  # noqa: F811
+def test_words_and_ids_in_results_are_shown(cell, shell, monkeypatch):  # noqa: F811
     run(shell, SETUP + "def same(value): return value")
     monkeypatch.setattr("__main__.token", "long-term", raising=False)  # The variable of an earlier loop.
     results = [{"password": 48211, "the": 990001, "secret": 7}, {"secret": "ADJ", "stop_token": "END_OF_TURN"}]
@@ -123,7 +122,7 @@ def test_words_and_ids_in_results_are_shown_and_give_no_warning(cell, shell, mon
     for result in results:
         shell.user_ns["data"] = result
         ran = cell("y = same(data)", "")
-        ran.to_json()
+        assert ran.to_json() == ran.to_json(secrets=True)
         assert not re.search(r"•••|\$token", str(result_preview(result)))
 
 
@@ -228,13 +227,10 @@ def test_a_report_has_the_last_value_of_a_cell_but_none_that_it_only_assigns(cel
     assert ("hush-42" in report, "1235234" in report) == (False, True)
 
 
-def test_json_keeps_a_secret_and_warns(cell, shell):  # noqa: F811
+def test_json_has_a_secret_only_on_request(cell, shell):  # noqa: F811
     run(shell, SETUP)
-    for text, name in {
-        "y = settings(1)": "accessToken",
-        "y = table()": "accessToken",
-        "secret = token()": "secret",
-    }.items():
+    for text in ("y = settings(1)", "y = table()", "secret = token()", "ys = [settings(n) for n in xs]"):
         ran = cell(text, "")
-        with pytest.warns(UserWarning, match=f"'{name}'"):
-            assert "hush-42" in ran.to_json()
+
+        assert "hush-42" not in ran.to_json(), text
+        assert "hush-42" in ran.to_json(secrets=True), text
