@@ -10,10 +10,12 @@ from dataclasses import dataclass
 from types import FunctionType
 from typing import Any
 
+from mpreg_lab.engine.items.source import has_iterator, holds_its_items, live_addresses
 from mpreg_lab.errors import WorkflowError
 from mpreg_lab.libraries import catalog
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, fingerprint
 from mpreg_lab.values.comparing.sharing import kinds_without_parts
+from mpreg_lab.values.copies.closures import leading_to
 from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.steps.blocks import VALUE, is_local, run_block, runs_block
 from mpreg_lab.workflow.steps.containers import TemporaryList
@@ -22,6 +24,7 @@ from mpreg_lab.workflow.steps.limits import MAX_STEPS
 
 ADD, CHECKED = "<add>", "<checked>"
 """Variables of the code that lists items."""
+_CHANGED_LATER = "the code that makes its items changes them later"
 
 STEP_S = 0.002
 """The processor time of a step whose call does nothing, in the notebook and on a node process together.
@@ -92,14 +95,29 @@ def list_items(body: FunctionType, _outputs: str, /, **inputs: Any) -> list[Any]
     item_s = costs.item_s + sum(count * cost_of(inputs[name]) for name, count in costs.readers.items())
     spent_s = 0.0
     size_bytes = 0
+    iterators: list[Iterator[Any]] = []
+    digests: list[tuple[Any, bytes]] = []
+
+    def checked(value: Any, is_new: bool, is_iterated: bool) -> Any:
+        value = _checked(value, is_new, is_iterated)
+        if is_iterated and not holds_its_items(value):
+            value = iter(value)
+            iterators.append(value)
+        return value
 
     def add(*values: Any) -> None:
         nonlocal spent_s, size_bytes
         spent_s += item_s
         if not kinds_without_parts().issuperset(map(type, values)):
-            if any(isinstance(value, Iterator) for value in values) or is_local(values) or why_not(values) is not None:
+            if any(isinstance(value, Iterator) for value in values) or has_iterator(values):
+                raise _Refused("its items cannot be sent")
+            if is_local(values) or why_not(values) is not None:
                 raise _Refused("its items cannot be sent")
             found = fingerprint(values)
+            if iterators:
+                digests.append((values, found.digest))
+            if iterators and found.references and leading_to(live_addresses(iterators).__contains__, found.references):
+                raise _Refused(_CHANGED_LATER)
             spent_s += _cost_of_reading(found)
             size_bytes += found.size_bytes
         is_costly = costs.budget_s is not None and (spent_s > costs.budget_s or size_bytes > _MOST_ITEM_BYTES)
@@ -113,7 +131,9 @@ def list_items(body: FunctionType, _outputs: str, /, **inputs: Any) -> list[Any]
 
     refused = NoItems()
     try:
-        run_block(body, VALUE, **inputs, **{ADD: add, CHECKED: _checked})
+        run_block(body, VALUE, **inputs, **{ADD: add, CHECKED: checked})
+        if any(fingerprint(values).digest != digest for values, digest in digests):
+            raise _Refused(_CHANGED_LATER)
     except _Refused as refusal:
         refused.reason = str(refusal)
     except Exception:  # The loop raises it again, after the iterations that come before.

@@ -45,7 +45,7 @@ _IN_0_4 = {new: old for old, new in _SINCE_0_4.items()}
 _ONCE_IN_CELLS = {
     "reading": "conventions effects library_calls objects seeds",
     "workflows": """
-        export flow joining outcome reused_items rewriting statements syntax translation views
+        export flow joining outcome rewriting statements syntax translation views
     """,
 }
 _SINCE_0_5 = {

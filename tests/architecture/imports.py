@@ -56,7 +56,7 @@ INNER_LEVELS = {
     "parallel_loops": ("worker", "*", "analysis", "runtime"),
     "values": ("inspection", "*", "copies", "comparing", "packing", "payload deferred items blocks adapters"),
     "view": ("formats", "summaries", "drawing", "reports", "*"),
-    "engine": ("*", "settings", "set_ups", "calling", "per_node driver inline"),
+    "engine": ("*", "settings", "set_ups", "calling", "items", "per_node driver inline"),
     "client": (
         *("*", "runs", "sent_call session stored_runs history aio watch"),
         *("calls", "cache", "loop", "keywords options verbs sync"),

@@ -64,6 +64,18 @@ def forgets_fits(model: Any) -> bool:
     return all(catalog.forgets_fits(package_of(part)) and not attribute_of(part, "warm_start") for part in models)
 
 
+def without_fits(model: Any) -> Any:
+    """Return the classes and parameters of a model that `forgets_fits`. A fit leaves these as they are."""
+    if type(model) in (list, tuple):
+        return list(map(without_fits, model))
+    if type(model) is dict:
+        return {name: without_fits(part) for name, part in model.items()}
+    if not defines(type(model), "fit"):
+        return model
+    attributes = attribute_of(model, "__dict__", {})
+    return type(model), without_fits({name: part for name, part in attributes.items() if name == name.strip("_")})
+
+
 def _parameters_in(value: Any, seen: set[int]) -> Iterator[Any]:
     if id(value) in seen:
         return

@@ -10,7 +10,7 @@ would skip a batch.
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
 from mpreg_lab.cells.reading.trees import at, copied_tree, load
@@ -72,6 +72,12 @@ class EarlyValues:
     def note_items(self, fan_out: ast.expr, variables: Sequence[str], items: Sequence[tuple[Any, ...]]) -> None:
         """Note the values of the loop variables for each item of a fan-out."""
         self._items[span_of(fan_out)] = variables, items
+
+    def note_loop(self, fan_out: ast.expr, iterable: ast.expr, items: Iterator[Any]) -> None:
+        """Note the iterator with which the notebook runs the loop of a fan-out. It evaluates the arguments itself."""
+        inside = span_of(fan_out)
+        self._arguments = {span: found for span, found in self._arguments.items() if not _contains(inside, span)}
+        self._arguments[span_of(iterable)] = [items]
 
     def clear(self) -> None:
         """Let go of the values."""

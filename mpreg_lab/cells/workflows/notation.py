@@ -11,19 +11,20 @@ import dataclasses
 import difflib
 import operator
 from collections import Counter
-from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from functools import cached_property, partial
 from itertools import chain, islice
 from pkgutil import resolve_name
 from types import CodeType, MappingProxyType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
-from mpreg_lab.cells.reading.scopes import root_of
+from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
-from mpreg_lab.errors import InvalidStepError, NotationError
+from mpreg_lab.cells.reading.trees import at, copied_tree, load
+from mpreg_lab.errors import InvalidStepError, NotationError, RunError, UnserialisableArgumentError
 from mpreg_lab.support.user_warnings import warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
@@ -43,6 +44,7 @@ from mpreg_lab.workflow.model import (
 )
 from mpreg_lab.workflow.parameters import parameters_of, step_with
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression, named_function, with_sent_function
+from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import VALUE, Missing, body_of, with_globals
 from mpreg_lab.workflow.steps.containers import TemporaryList, find
 from mpreg_lab.workflow.steps.limits import MAX_STEPS
@@ -58,7 +60,7 @@ from .export import to_notation as to_notation
 from .joined_items import joined_items
 from .outcome import Outcome
 from .passing import is_only_passed
-from .reused_items import warning_of_reuse
+from .resuming import can_leave_to_notebook
 from .set_orders import SetOrders
 from .statements import free_name, items_of
 from .syntax import (
@@ -100,6 +102,21 @@ It receives a function that returns the variables of the line, with references i
 
 Around = Callable[[ast.stmt], AbstractContextManager[object]]
 """Returns the context in which the notebook runs a statement that needs it, or a statement above such a one."""
+
+_OUTERMOST, _INNER = "<outermost>", "<inner>"
+
+
+class ItemReader(Protocol):
+    """Reads the items of one fan-out, so that each has the state of its turn. See `engine.items.fan_outs`."""
+
+    def outermost(self, items: Iterable[Any]) -> Iterable[Any]: ...
+    def inner(self, items: Iterable[Any]) -> Iterable[Any]: ...
+    def calls(self, calls: Iterator[Any], most: int, *, may_stop: bool) -> list[Any] | str: ...
+    def from_the_start(self, error: Exception | None = None) -> Iterator[Any] | None: ...
+
+
+NewReader = Callable[[Any, Iterable[Any]], ItemReader]
+"""Receives the function of a fan-out, and the values of the variables in its call."""
 
 
 class Script(msgspec.Struct, frozen=True):
@@ -167,6 +184,7 @@ class Draft:
         prepare: Prepare | None = None,
         around: Around = nullcontext,
         early: EarlyValues | None = None,
+        new_reader: NewReader | None = None,
     ) -> Script:
         """Return the workflow. Evaluates each expression once, in the order of the lines.
 
@@ -179,12 +197,13 @@ class Draft:
             prepare: For `mpreg_lab.stages`.
             around: See `Around`.
             early: Receives what the notebook evaluates. None: the cell cannot go on after its run.
+            new_reader: None: the items of fan-outs are listed as they are.
 
         Raises:
             NotationError: If an expression raises an exception, or its value is invalid.
         """
         defaults = {"retries": retries, "backoff_s": backoff_s} if retries else {}
-        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare, early)
+        evaluation = _Evaluation(self._source, self._cell, evaluate, defaults, prepare, early, new_reader)
         self.taken = evaluation.names
         evaluation.run_first(scope, around, is_dry=is_dry)
         evaluation.order_sets()
@@ -443,7 +462,7 @@ class _Evaluation:
         cell: Its lines.
         evaluate: Evaluates expressions in the notebook.
         defaults: Options of the steps that do not have the option `retry`.
-        prepare, early: See `Draft.build`.
+        prepare, early, new_reader: See `Draft.build`.
     """
 
     def __init__(
@@ -454,7 +473,11 @@ class _Evaluation:
         defaults: Mapping[str, Any],
         prepare: Prepare | None,
         early: EarlyValues | None,
+        new_reader: NewReader | None,
     ) -> None:
+        self._new_reader = new_reader
+        self._left: Ref | None = None
+        """The step in place of a loop that the notebook must run. The lines below it wait for their turns too."""
         self._early = early
         self._own_scope: dict[str, Any] = {}
         lines = cell.lines
@@ -565,6 +588,8 @@ class _Evaluation:
     def _add_line(self, made: _LineSteps, all_items: object = None) -> _LineSteps:
         """Evaluate a line, and return its steps or those of its `whole`."""
         line = made.line
+        if self._left is not None:
+            return self._leave(made, "")
         local: dict[str, object] = {
             INNER_STEP: _inner_step,
             PLACED_STEP: partial(_placed_step, {}),
@@ -582,10 +607,9 @@ class _Evaluation:
                 made.items = line.items if isinstance(line.items, str) else self._items(made, line.items, local)
                 item, count = Ref(made.items, (EACH,)), len(line.variables)
                 local[ITEM] = (item,) if count == 1 else tuple([item[i] for i in range(count)])
-            value: Any = self._evaluate(line.code, local)
-            if line.is_group:
-                value = warning_of_reuse(value, line.statement.lineno, self._outcome.doubts)
-            calls: list[Any] = list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
+            value, calls = self._calls_of(line, local)
+            if isinstance(calls, str):
+                return self._leave(made, calls)
             total = self._calls + len(self._made) + len(calls) * (1 + line.inner_steps)
             if line.whole is not None and line.is_group and total > MAX_STEPS:
                 all_items = [values[0] if len(values) == 1 else values for values, _ in chain(calls, value)]
@@ -621,6 +645,50 @@ class _Evaluation:
         if line.key_variables is not None:
             items = Ref(made.items) if made.items is not None else [_item(line, values) for values, _ in calls]
             self._known[items_of(line.name)] = items
+        return made
+
+    def _calls_of(self, line: Line, local: Mapping[str, object]) -> tuple[Any, list[Any] | str]:
+        """Return the value of a line, and its first calls. Or else why the notebook must run its loop."""
+        if not line.is_group or self._new_reader is None or not isinstance(line.expression, ast.GeneratorExp):
+            value: Any = self._evaluate(line.code, local)
+            return value, list(islice(value, MAX_FAN_OUT + 1)) if line.is_group else [((), value)]
+        variables = self._variables(line)
+        used = {name.id for name in free_names(line.expression.elt)} - line.variables.keys()
+        reader = self._new_reader(look_up(line.function, variables), [variables.get(name) for name in used])
+        del variables
+        iterables = [loop.iter for loop in line.expression.generators]
+        read: dict[ast.AST, ast.AST] = {
+            each: at(each, ast.Call(load(_INNER if position else _OUTERMOST), [each], []))
+            for position, each in enumerate(iterables)
+        }
+        expression = ast.fix_missing_locations(ast.Expression(copied_tree(line.expression, read)))
+        code = compile(expression, line.code.co_filename, "eval", dont_inherit=True)
+        value = self._evaluate(code, {**local, _OUTERMOST: reader.outermost, _INNER: reader.inner})
+        groups = () if line.group is None else (line.group,)
+        may_stop = bool(self._early and groups and not line.options)
+        may_stop = may_stop and not any(name.id in line.uses for name in free_names(iterables[0]))
+        may_stop = may_stop and can_leave_to_notebook(self._outcome.uses, groups)
+        try:
+            calls = reader.calls(value, MAX_FAN_OUT + 1, may_stop=may_stop)
+            again = reader.from_the_start() if isinstance(calls, str) else None
+        except Exception as error:
+            # As in Python, the items before the exception have their work done.
+            is_of_user = not isinstance(error, RunError)
+            if not (may_stop and is_of_user and not line.local_calls and (again := reader.from_the_start(error))):
+                raise
+            calls = f"raises {type(error).__name__}"
+        if again is not None and self._early is not None:
+            self._early.note_loop(line.statement.value, iterables[0], again)
+        return value, calls
+
+    def _leave(self, made: _LineSteps, cause: str) -> _LineSteps:
+        """Add a failing step for a loop that the notebook must run, or for a line below it."""
+        line = made.line
+        error = UnserialisableArgumentError(f"the code that makes the items {cause}", step=line.name)
+        function = failing_with(error, line.text)
+        needs = () if self._left is None else (self._left,)
+        step = self._add(made, line.name, SENT_FUNCTION, (function, *needs), {}, {"cache": False})
+        self._left = self._left or step
         return made
 
     def _add_stand_in(self, made: _LineSteps, count: int) -> _LineSteps:

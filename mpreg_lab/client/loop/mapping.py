@@ -215,13 +215,24 @@ class MapLoop:
         """Add all calls, or as many as the buffer has room for."""
         try:
             self._watch_cookies()
-            self._reader.start()
+            self._reader.start(self._adder.call.called(self._owner), self._wait_for_last)
         except BaseException:
             self.cancel()
             raise
         results = MapResults(self)
         self._reader.close_with(results, self._owner)
         return results
+
+    def _wait_for_last(self) -> bool:
+        """Wait for the last item so far. Return whether the loop goes on after it."""
+        run, keys = self._pending.ranges[-1]
+        step = AwaitedStep(self.cancel)
+        run.queue.listen(keys[-1], step.end)
+        with release_slot():
+            if not run.queue.has_ended(keys[-1]) and not self.progress.wait(step, step.ended, self._limits.left_s()):
+                raise TimeoutError(MAP_TIMEOUT)
+        has_result = run.table.status[keys[-1]].succeeded or keys[-1] in run.table.fallback
+        return has_result or not self._pending.stops_at_failure
 
     def _watch_cookies(self) -> None:
         call = self._adder.call

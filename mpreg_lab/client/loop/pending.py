@@ -32,7 +32,7 @@ class PendingItems:
 
     def __init__(self, owner: RunOwner, *, stops_at_failure: bool) -> None:
         self._owner = owner
-        self._stops_at_failure = stops_at_failure
+        self.stops_at_failure = stops_at_failure
         self.ranges: deque[tuple[RowRun, range]] = deque()
         self.watched = weakref.WeakSet[RowRun]()
         self.stopped_after: dict[RunId, int] = {}
@@ -48,7 +48,7 @@ class PendingItems:
 
     def watch(self, run: RowRun) -> None:
         """Let the failures in a run cancel the later items, including the failures that have already arrived."""
-        if run in self.watched or not self._stops_at_failure:
+        if run in self.watched or not self.stops_at_failure:
             return
         self.watched.add(run)
         run.on_failure.append(self._on_failure)

@@ -18,6 +18,7 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.run_results import is_modified
+from mpreg_lab.engine.items.fan_outs import FanOutReader
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, cluster_for, members, warn_of_other_functions
@@ -122,6 +123,7 @@ class _Evaluator:
                 prepare=partial(read.splitter.prepare, keep=options.keep, waits=waits, is_dry=options.is_dry),
                 around=cell.above.running,
                 early=self.early if waits else None,
+                new_reader=FanOutReader,
             )
         except NotationError as error:
             if assigns and (skipped := read.draft.results_before(error.line)):

@@ -83,9 +83,11 @@ class SubmittedMemo(Memo):
 
     Attributes:
         is_pickled: Whether the copies go to other processes, where nothing can write through a view of memory.
+        in_turn: Sees each iterator, and each function with values. Returns its copy, or else NotImplemented.
     """
 
     is_pickled = False
+    in_turn: Callable[[Any, Memo], Any] | None = None
 
 
 class StepMemo(Memo):
@@ -304,6 +306,8 @@ def _copy_function(value: Any, memo: Memo) -> Any:
         return value
     if type(memo) is StepMemo and memo.is_constant is not None:
         return value if memo.is_constant(value) else rebuilt(value, partial(copy_item, memo), memo)
+    if type(memo) is SubmittedMemo and memo.in_turn and (made := memo.in_turn(value, memo)) is not NotImplemented:
+        return made
     leading = memo.get(_LEADING, ())
     if id(value) not in leading:
         memo.setdefault(_MET, []).append(value)
@@ -461,6 +465,9 @@ def copy_object(value: Any, memo: Memo) -> Any:
     """Copy any object. If a part of it cannot be copied, such as the lock of a queue, share the whole object."""
     if has_finalizer(value):
         return value
+    in_turn = memo.in_turn if type(memo) is SubmittedMemo and hasattr(type(value), "__next__") else None
+    if in_turn is not None and (made := in_turn(value, memo)) is not NotImplemented:
+        return made
     if _INSIDE in memo:
         return _rebuild(value, memo)
     size = len(memo)

@@ -18,6 +18,7 @@ import pytest
 from mpreg_lab import LocalCluster
 from mpreg_lab.cells.workflows.export import python_script
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
+from mpreg_lab.engine.items.fan_outs import FanOutReader
 from mpreg_lab.errors import NotationError, WorkflowError
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.workflow.cache_options import with_cache
@@ -351,36 +352,16 @@ def first(values): return int(values[0])
 @pytest.mark.parametrize(
     "text", ["x = []\nfor p in reusing(%s):\n    x.append(first(p))", "x = [first(values=p) for p in reusing(%s)]"]
 )
-def test_a_generator_that_changes_its_item_gets_a_warning_unless_it_yields_copies(cluster, notebook, text, item):
-    execute(REUSING, notebook)
+def test_each_step_gets_a_reused_item_as_it_was_in_its_turn(cluster, notebook, text, item):
+    script = script_of(text % item, execute(REUSING, notebook), new_reader=FanOutReader)
 
-    with pytest.warns(RuntimeWarning, match=r"changes its first item.*yield copies"):
-        script_of(text % item, notebook)
-    assert list(cluster.run(script_of(text % f"{item}, True", notebook).workflow)["x"]) == [1, 2, 1]
+    assert list(cluster.run(script.workflow)["x"]) == [1, 2, 1]
 
 
 def test_a_generator_may_change_an_item_that_the_line_has_copied(cluster, notebook):
     script = script_of("x = [first(list(p)) for p in reusing([0])]", execute(REUSING, notebook))
 
     assert list(cluster.run(script.workflow)["x"]) == [1, 2, 1]
-
-
-@pytest.mark.parametrize(("position", "count"), [(999, 1), (1000, 0)])
-def test_only_the_beginning_of_a_reused_item_is_compared(notebook, recwarn, position, count):
-    execute(f"def changing(item):\n    yield item\n    item[{position}] = 1\n    yield item", notebook)
-
-    script_of("x = [heavy(p) for p in changing([0] * 1001)]", notebook)
-
-    assert sum("changes its first item" in str(each.message) for each in recwarn) == count
-
-
-@pytest.mark.parametrize("array", ["np.array(['a' * 50], 'T')", "np.zeros(2, np.dtype('i1,f8', align=True))"])
-def test_an_unchanged_array_of_other_items_than_numbers_gets_no_warning(notebook, recwarn, array):
-    execute(f"arrays = [{array}] * 3", notebook)
-
-    script = script_of("x = [heavy(p) for p in arrays]", notebook)
-
-    assert (len(script.workflow.steps), list(recwarn)) == (3, [])
 
 
 def test_an_item_may_repeat_if_it_does_not_change(cluster, notebook):

@@ -77,19 +77,6 @@ def test_a_rerun_keeps_a_notice_only_while_it_reuses_results(cluster, variables)
     assert run.rerun().notices == ()
 
 
-def test_a_warning_of_the_parser_is_a_notice_and_is_not_repeated(cluster, variables):
-    def reused():
-        item = []
-        for number in range(2):
-            item.append(number)
-            yield item
-
-    with pytest.warns(RuntimeWarning, match="changes its first item") as warned:
-        script = parse_workflow("sizes = [count(item) for item in reused()]", variables | {"reused": reused})
-
-    assert [notice.text for notice in cluster.run(script.workflow).notices] == [str(warned[0].message)]
-
-
 @pytest.mark.parametrize("size", [1, 100_000])
 def test_a_changed_variable_is_noticed_in_each_run_beside_a_table_of_any_size(cluster, variables, size):
     variables |= {"table": {key: [key] for key in range(size)}, "seen": []}

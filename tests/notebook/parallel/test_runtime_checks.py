@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 from mpreg_lab.effects import Effect, Effects
+from mpreg_lab.engine.items.reach import Reach
 from mpreg_lab.errors import UnserialisableResultError
-from mpreg_lab.parallel_loops.runtime.preparing.reach import Reach
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import SharedFiles
 from mpreg_lab.parallel_loops.worker import results
 

@@ -21,6 +21,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
+from mpreg_lab.engine.items.source import has_iterator
 from mpreg_lab.engine.output import current_output
 from mpreg_lab.parallel_loops.analysis.accesses import GENERATORS, Cost
 from mpreg_lab.parallel_loops.analysis.compiling import compile_expression, compile_statement, input_name
@@ -40,10 +41,17 @@ from mpreg_lab.workflow.steps.blocks import generator_states
 
 from .draws import Draws, RanAhead
 from .forecast import Forecast
-from .lazy_items import LazySource, has_iterator
+from .lazy_items import LazySource
 from .shared_items import SharedItems
 
 _ITEM_REUSED = Reason(0, "gets its items from a generator that changes them later", Cause.ITEMS)
+
+
+@dataclass(frozen=True)
+class _Unfitted:
+    """The mark of a model that each iteration fits anew. Only its parameters must stay as they were read."""
+
+    digest: bytes
 
 
 @dataclass(slots=True)
@@ -303,12 +311,17 @@ class Prefetcher:
         is_redone = name in self._refitted and kinds.forgets_fits(value)
         if (name in iteration.variables or name in self.lookups) and not is_redone:
             iteration.marks[name] = found
+        elif name in iteration.variables and self._is_lazy:
+            iteration.marks[name] = _Unfitted(fingerprint(kinds.without_fits(value)).digest)
         if found.unknown and not (prepared.context.on_threads or prepared.options.independent):
             self.reason = Reason(
                 0, f"has a {found.unknown} in {name!r}, which cannot be checked for changes", Cause.CHECK
             )
         for code in found.references:
             self._check_code(name, code)
+            if self.source is not None and getattr(code, "__closure__", None) and self.source.can_change(code):
+                text = f"has a function in {name!r} whose variables the next item may change"
+                self.reason = Reason(0, text, Cause.DEPENDENT)
         if stand_in is not None:
             return stand_in
         self.reason = self._shared.why_not_sent(name, value) or self.reason
@@ -321,7 +334,7 @@ class Prefetcher:
         if has_iterator(item):
             return Reason(0, f"has an iterator in {name!r}, which the next item may advance", Cause.DEPENDENT)
         source = self.source
-        if source is not None and (source.keeps_items or source.keeps(item)) and name in self._variables.changed:
+        if source is not None and source.keeps(item) and name in self._variables.changed:
             return Reason(0, f"changes {name!r}, which the iterator of the loop still uses", Cause.DEPENDENT)
         return None
 
@@ -393,6 +406,8 @@ class Prefetcher:
         noted = iteration.marks[name]
         if type(noted) is Row:
             return not noted.equals(self._rows.read(value))
+        if type(noted) is _Unfitted:
+            return noted.digest != fingerprint(kinds.without_fits(value)).digest
         if type(noted) is Fingerprint:
             return noted.digest != iteration.fingerprint_of(value).digest
         return not is_same_constant(noted, value)

@@ -9,9 +9,9 @@ from __future__ import annotations
 from functools import cached_property
 from typing import Any
 
+from mpreg_lab.engine.items.reach import has_identity
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
-from mpreg_lab.parallel_loops.runtime.preparing.reach import has_identity
 from mpreg_lab.parallel_loops.worker.places import Places, is_constant
 from mpreg_lab.parallel_loops.worker.work import InVariables
 from mpreg_lab.values.comparing.reached_variables import is_of_module, is_variable_name

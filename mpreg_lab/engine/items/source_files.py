@@ -13,7 +13,6 @@ from contextlib import contextmanager
 from mpreg_lab.effects import Effect
 from mpreg_lab.engine.tracking import hooks
 from mpreg_lab.engine.tracking.observer import Observer, version_of
-from mpreg_lab.parallel_loops.runtime.replaying.shared_files import short
 
 
 class SourceLedger(Observer):
@@ -21,11 +20,16 @@ class SourceLedger(Observer):
 
     Attributes:
         effect: What has happened to a file that was there before the item, such as "removes 'a.txt'". Empty: nothing.
+        conflict: The same for a file that was written for an earlier item. Others can be from an earlier execution.
+        written: The files that were written for the items so far.
     """
 
     def __init__(self) -> None:
         super().__init__()
         self.effect = ""
+        self.conflict = ""
+        self.written: set[str] = set()
+        self._writing: set[str] = set()
         self._new: set[str] = set()
 
     @contextmanager
@@ -34,13 +38,19 @@ class SourceLedger(Observer):
         with hooks.also_reporting_to(self):
             yield
         for name, stamp in self._given.items():  # These are the words of commands.
-            if stamp is not None and version_of(name) != stamp:
-                self._note("changes", name)
+            if version_of(name) != stamp:
+                self._writing.add(name)
+                if stamp is not None:
+                    self._note("changes", name)
         self.take()
+        self.written |= self._writing
+        self._writing.clear()
         self._new.clear()
 
     def change(self, path: str, effect: Effect = Effect.REPLACED, *, own: bool = False) -> None:
         name = self._path(path, own=own)
+        if name and effect is Effect.REPLACED:
+            self._writing.add(name)
         if name and not os.path.lexists(name):
             self._new.add(name)
         elif name and effect is Effect.REPLACED:
@@ -57,5 +67,7 @@ class SourceLedger(Observer):
     def _note(self, verb: str, name: str) -> None:
         is_new = name in self._new or any(name.startswith(folder + os.sep) for folder in self._new)
         was_missing = name in self._given and self._given[name] is None
-        if not (self.effect or is_new or was_missing):
-            self.effect = f"{verb} {short(name)}"
+        if not (is_new or was_missing):
+            text = f"{verb} {name.removeprefix(os.getcwd() + os.sep)!r}"  # noqa: PTH109
+            self.effect = self.effect or text
+            self.conflict = self.conflict or (text if name in self.written else "")
