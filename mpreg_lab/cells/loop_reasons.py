@@ -56,6 +56,7 @@ class Cause(Enum):
     CHANGES_ARGUMENT = "a line changes a value in its arguments"
     MANY_FUNCTIONS = "it calls more functions than can be examined"
     WITHOUT_OPTIONS = "{} in a line without options"
+    WRITES_BELOW_CHECK = "it must not write if the check in line {} fails. Move that check into a function"
     PLOTS = "it draws a figure"
     OVERWRITES = "it overwrites what it has printed"
     CLOCK = "it reads the clock"

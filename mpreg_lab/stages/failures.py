@@ -17,10 +17,9 @@ from typing import Any
 
 from msgspec.structs import replace
 
-from mpreg_lab import terminal
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.engine.calling.change_check import ChangeCheck
-from mpreg_lab.errors import NodeLostError, RemoteError, RoutingError, StepTimeoutError
+from mpreg_lab.errors import NodeLostError, RemoteError, RoutingError, RunError, StepTimeoutError
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow, follow, references, with_references
@@ -217,7 +216,8 @@ def _needs_notebook(run: Run, failed: StepName, *, tries: bool) -> bool:
         except Exception:  # noqa: BLE001  # It is the user's function.
             return False
     for change in check.changes():
-        terminal.warn(f"the notebook makes the call of {failed} twice, and each time it changes {change.name!r}")
+        message = f"{failed} fails on a node, and a second call in the notebook would change {change.name!r} twice"
+        raise RunError(f"{message}. Run its line in a plain cell", step=failed, run=run) from error
     return True
 
 

@@ -24,6 +24,7 @@ from mpreg_lab.errors import InvalidStepError
 from mpreg_lab.types import StepName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.workflow.cell_lines import LEFT_OUT, CellLine
+from mpreg_lab.workflow.growth import step_after
 from mpreg_lab.workflow.model import (
     EACH,
     SENT_FUNCTION,
@@ -228,9 +229,13 @@ class StagedScript:
         for index, stage in enumerate(division.stages):
             name = plan.names[stage]
             steps = self._steps_of(plan, stage, rows)
+            follows = _last_stage(plan) if plan.verdict.statement.in_turn else None
             if plan.items is None:
-                self._fan_outs.append(FanOut(steps[0], items.step, f"for {', '.join(variables)} in items"))
+                loops = f"for {', '.join(variables)} in items"
+                self._fan_outs.append(FanOut(steps[0], items.step, loops, follows=follows))
             else:
+                for at in range(1, len(steps)) if follows else ():
+                    steps[at] = step_after(steps[at], StepName(f"{follows}[{at - 1}]"))
                 self._added.setdefault(self._owner(plan).name, []).extend(steps)
                 self._groups.append(Group(name, [step.name for step in steps], parameters))
             if stage.is_needed and not division.reduces(stage):
@@ -491,6 +496,11 @@ def _can_decline(plan: StagePlan) -> bool:
 
 def _skips(options: dict[str, Any]) -> bool:
     return type(options.get("on_error")) is str and options["on_error"] == SKIP
+
+
+def _last_stage(plan: StagePlan) -> StepName | None:
+    """Return the last stage with options. Only such stages have side effects, and they keep their order."""
+    return next((plan.names[stage] for stage in reversed(plan.loop.division.stages) if stage.options), None)
 
 
 def _head_of(plan: StagePlan) -> str:

@@ -17,10 +17,8 @@ from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
 from mpreg_lab.cells.workflows.export import with_needs_first
 from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
-from mpreg_lab.cells.workflows.shared_tables import table_warnings
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.earlier_cells import observed_seeds
-from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.workflow.review import NO_LINKS, WARNS, Review, with_review
 from mpreg_lab.workflow.steps.names import normal_name
 
@@ -52,12 +50,7 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
         warnings.warn("a line uses a step that is defined further down. Move that step above it", stacklevel=2)
     draft = parse(ordered, variables, has_stages=True)
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
-    if splitter is None:
-        flow = draft.translation()[1].flow
-        messages = [*draft.doubts, *table_warnings(flow, variables)]
-    else:
-        messages = splitter.doubts
-    for message in messages:
+    for message in draft.doubts if splitter is None else splitter.doubts:
         warnings.warn(message, stacklevel=2)
     script = draft.build(evaluate, prepare=None if splitter is None else partial(splitter.prepare, keep="all"))
     lines = watched_lines(draft, script, variables)
@@ -67,9 +60,8 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     uses.drawn_here = draws.last_lines()
     # After the draws of steps on threads, a generator no longer shows its seed.
     uses.seeded = tuple(sorted(observed_seeds().union(uses.seeded)))
-    doubts = [message for message in messages if not isinstance(message, Advice | Note)]
     # Not `variables`: that copy would keep the values that the program deletes.
-    review = Review(partial(find_notices, script.outcome, namespace, lines=lines), doubts + script.outcome.doubts)
+    review = Review(partial(find_notices, script.outcome, namespace, lines=lines), [*script.outcome.doubts])
     # No variables are assigned from such a run, so only later lines can tell whether results share objects.
     seen_later = uses.seen_later()
     watched = {

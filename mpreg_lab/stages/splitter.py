@@ -19,10 +19,10 @@ from mpreg_lab.cells.workflows.loops.division import Stage
 from mpreg_lab.cells.workflows.loops.verdicts import Loop, Verdict, verdicts_of
 from mpreg_lab.cells.workflows.notation import Draft, Script
 from mpreg_lab.cells.workflows.rewriting import with_options
-from mpreg_lab.cells.workflows.shared_tables import table_warnings
 from mpreg_lab.cells.workflows.statements import free_name
 from mpreg_lab.cells.workflows.syntax import Assignment, Line
 from mpreg_lab.errors import WorkflowError
+from mpreg_lab.support.remarks import Note
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.model import Keep, Ref
@@ -110,8 +110,7 @@ class Splitter:
         divided = tuple(f"line {line}: the items " for line in self.lines_with_stages)
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""
-        self.doubts += [verdict.warning for verdict in verdicts if verdict.warning]
-        self.doubts += table_warnings(flow, namespace)
+        self.doubts += [Note(verdict.note) for verdict in verdicts if verdict.note]
 
     def reads(self, name: str) -> bool:
         """Return whether the items of a loop, or the options of its stages, need a variable in the notebook."""

@@ -150,9 +150,9 @@ class Growth:
                     del self._fan_outs[name]
                 self.waiting[whole.name] = with_references(whole, self._member, plain=self._plain)
                 return
-        self._add_steps(fan_out.step, count, parameters)
+        self._add_steps(fan_out.step, count, parameters, fan_out.follows)
 
-    def _add_steps(self, template: Step, count: int, parameters: Parameters) -> None:
+    def _add_steps(self, template: Step, count: int, parameters: Parameters, follows: StepName | None) -> None:
         if len(self.waiting) + count > MAX_STEPS:
             # The notation stops reading items after the first one that is too many.
             many = f"more than {MAX_STEPS:,}" if count == MAX_STEPS + 1 else f"{count:,}"
@@ -178,6 +178,8 @@ class Growth:
                 self.waiting[name] = with_references(step, self._member, plain=self._plain)
         for i, name in enumerate(names):
             step = with_references(template, partial(self._member, position=i), plain=self._plain)
+            if follows is not None and i:
+                step = step_after(step, StepName(f"{follows}[{i - 1}]"))
             self.waiting[name] = msgspec.structs.replace(step, name=name)
 
     def _skip_fan_outs_over(self, failed: StepName) -> None:
@@ -200,6 +202,12 @@ class Growth:
             known = f"{len(members)} step{'' if len(members) == 1 else 's'}"
             raise ReferenceValueError(f"the reference {ref} has no value: {ref.step!r} has {known}", step=ref.step)
         return Ref(members[path[0]], path[1:], ref.otherwise)
+
+
+def step_after(step: Step, previous: StepName) -> Step:
+    """Return a step that also waits for the item before it. That wait alone does not outdate its cached result."""
+    outdates = bool(step.after) and step.outdated_by_after
+    return msgspec.structs.replace(step, after=(*step.after, previous), outdated_by_after=outdates)
 
 
 def _needing(step: Step, inputs: list[Ref]) -> Step:

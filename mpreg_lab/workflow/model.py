@@ -466,12 +466,14 @@ class FanOut(msgspec.Struct, frozen=True):
         loops: The source code of the loops in the notation, such as `for part in parts`. Empty: unknown.
         whole: The step that computes all items if they are too many for a step each. Fan-outs for its arguments have
             the same one. None: the run fails then.
+        follows: The fan-out for whose previous item each step waits. It can be this one. None: they do not wait.
     """
 
     step: Step
     items: StepName
     loops: str = ""
     whole: Step | None = None
+    follows: StepName | None = None
 
     @property
     def variables(self) -> tuple[str, ...]:

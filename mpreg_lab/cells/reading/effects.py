@@ -28,15 +28,18 @@ from types import CodeType
 from typing import Any
 
 from mpreg_lab.cells.loop_reasons import Cause, Reason
+from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.libraries.calls import Certainty, change_by_method, change_of_first_argument, change_of_owner, is_command
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.inspection.identity_tests import IDENTITY_FUNCTIONS
 from mpreg_lab.values.inspection.texts import is_formula, names_in
 
+from .file_changes import FileChange, changes_of
 from .handled import handled_by
-from .item_paths import OwnCall, is_of_one_item
+from .item_paths import OwnCall, is_of_one_item, is_temporary
 from .library_calls import FILE_ACTS, Act, LibraryCall, acts_by_name
+from .lookups import METHODS, Among, Lookups
 from .objects import (
     NOTHING,
     Code,
@@ -108,12 +111,15 @@ class Effects:
         accesses: The databases, services and programs that it uses, also in functions.
         accesses_by_call: The accesses of each of its own calls, without those of the calls in the arguments.
         paths: The files and folders that it is known to use, also in functions.
+        file_changes: Its changes of files in order, except those of temporary files, and of files that are missing.
+        read_after_program: The files with a known path that it reads after it has run a program.
         writes_file: Whether it writes a file other than through a program or a connection.
         may_append: Whether a second run of it may add to a file, instead of replacing it.
         writing: Its own calls that may write a file, a database or to a service, or run a program.
         checks: Whether it shows that it may raise an exception or exit, also in functions.
         checking: Its own calls that do so.
         own_databases: For each database that it opens, whether each item of its loops has one with that name.
+        database_files: The paths of these databases.
         outside: Its own calls and attributes that use one of these places, or a file.
         settings: The full names of the settings that it changes.
         seeds: The global generators whose own seeding functions it calls outside of functions.
@@ -125,7 +131,8 @@ class Effects:
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
         formula_names: For each function, the variables that only a formula in its arguments names.
-        compared: The objects that its functions compare with `is`, and get from several arguments or variables.
+        compared: The objects that its functions compare or look up by identity, and get from several arguments or
+            variables.
         compares_with_module: Whether one of these variables is that of a module.
         registers_callback: Whether it gives an object of a library a callback that changes something.
         is_incomplete: Whether it reaches more functions than were read.
@@ -147,12 +154,15 @@ class Effects:
     accesses: set[Access] = field(default_factory=set)
     accesses_by_call: dict[ast.Call, set[Access]] = field(default_factory=dict)
     paths: set[Access] = field(default_factory=set)
+    file_changes: dict[FileChange, None] = field(default_factory=dict)
+    read_after_program: set[str] = field(default_factory=set)
     writes_file: bool = False
     may_append: bool = False
     writing: set[ast.Call] = field(default_factory=set)
     checks: bool = False
     checking: set[ast.Call] = field(default_factory=set)
     own_databases: dict[str, bool] = field(default_factory=dict)
+    database_files: set[str] = field(default_factory=set)
     outside: set[ast.AST] = field(default_factory=set)
     settings: set[str] = field(default_factory=set)
     seeds: set[str] = field(default_factory=set)
@@ -250,6 +260,9 @@ class Reader:
         self._compared: list[tuple[Value, Value]] = []
         """The operands of each `is` in the current call. `_addressed` has the arguments of `id`."""
         self._addressed = NOTHING
+        self._lookups = Lookups(existing)
+        self._sought: set[tuple[Value, Value, Among]] = set()
+        """What the current call seeks, and where."""
         self._of_notebook = NOTHING
         """The global variables that the current call has read, and `_of_modules` those of modules."""
         self._of_modules: set[Object] = set()
@@ -288,9 +301,11 @@ class Reader:
 
     def is_of_one_item(self, path: ast.expr) -> bool:
         """Whether an argument of the call that is being read differs between the items of the statement."""
-        calls = [OwnCall(self._sites.get(depth), code.node) for depth, code in enumerate(self._calls)]
         made = {name: self._makers[value] for name, value in self.variables.items() if value in self._makers}
-        return is_of_one_item(path, self._current, calls, {**self._existing.namespace, **made})
+        return is_of_one_item(path, self._current, self._own_calls(), {**self._existing.namespace, **made})
+
+    def _own_calls(self) -> list[OwnCall]:
+        return [OwnCall(self._sites.get(depth), code.node) for depth, code in enumerate(self._calls)]
 
     # --- hooks ---
     # They are called in the order of the code, also inside functions, and must not call `read`.
@@ -657,7 +672,7 @@ class Reader:
                 return value
             case ast.Subscript():
                 whole = self._value(node.value)
-                self._value(node.slice)
+                self._look_up(self._value(node.slice), whole, Among.KEYS)
                 uses = self._uses
                 self._accesses_of_method(whole, "__getitem__", [], {})
                 if self._uses > uses and not self._calls:
@@ -691,6 +706,8 @@ class Reader:
         self._choices -= is_choice
         if isinstance(node, ast.Compare) and isinstance(node.ops[-1], ast.In | ast.NotIn):
             self._accesses_of_method(operands_in_order[-1], "__contains__", [], {})
+        if isinstance(node, ast.Compare):
+            self._note_lookups(node, operands_in_order)
         value = self._combined(node, union(operands_in_order))
         if isinstance(node, ast.List | ast.Tuple):
             self.on_display(node, value)
@@ -728,15 +745,39 @@ class Reader:
         else:
             self._change(left | right, is_hidden=True)
 
+    def _note_lookups(self, node: ast.Compare, operands: Sequence[Value]) -> None:
+        left, right = node.left, node.comparators[0]
+        if isinstance(node.ops[0], ast.In | ast.NotIn):
+            self._look_up(operands[0], operands[1], Among.MEMBERS)
+        # An attribute is not told from its object, and in `a.points == b.points` it is usually a number.
+        elif isinstance(node.ops[0], ast.Eq | ast.NotEq) and ast.Name in (type(left), type(right)):
+            self._look_up(operands[0], operands[1], Among.PARTS)
+
+    def _look_up(self, sought: Value, container: Value, among: Among) -> None:
+        """Note a lookup. Without `__eq__`, it tells an object from its copy as `is` does."""
+        if not sought or not container:
+            return
+        sought |= items(frozenset(each for each in sought if Trait.CONTAINER in each.traits))  # As in `cost[a, b]`.
+        if self._calls:
+            self._sought.add((sought, container, among))
+        elif found := self._lookups.by_identity(sought, container, among):
+            self._effects.compared |= found
+
     def _note_compared(self, sources: list[Value]) -> None:
         """Note the objects that a call compares with `is`, if it gets them in ways that are copied separately."""
         compared, self._compared = self._compared, []
         compared += [(self._addressed, self._addressed)] if self._addressed else []
         in_modules, self._of_modules = reach(self._of_modules), set()
-        ways = [reach(source) for source in (*sources, self._of_notebook)] + [in_modules] if compared else []
+        sought, self._sought = self._sought, set()
+        sought = {each for each in sought if self._lookups.by_identity(*each)}
+        ways = [reach(source) for source in (*sources, self._of_notebook)] + [in_modules] if compared or sought else []
         self._addressed, self._of_notebook = NOTHING, NOTHING
         for (left, right), (first, second) in product(set(compared), permutations(ways, 2)):
             if common := self._existing.may_be_same(left & first, right & second):
+                self._effects.compared |= common
+                self._effects.compares_with_module |= not in_modules.isdisjoint(common)
+        for (left, right, among), (first, second) in product(sought, permutations(ways, 2)):
+            if common := self._lookups.by_identity(left & first, right & second, among):
                 self._effects.compared |= common
                 self._effects.compares_with_module |= not in_modules.isdisjoint(common)
 
@@ -796,7 +837,11 @@ class Reader:
                 item = union(constant() if each.text and each in source else frozenset([each]) for each in part(source))
                 if not isinstance(loop.target, ast.Name):
                     item = frozenset(reach(item))
-                names.update({each.id: item for each in ast.walk(loop.target) if isinstance(each, ast.Name)})
+                for each in ast.walk(loop.target):
+                    if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store):
+                        names[each.id] = item
+                    elif isinstance(each, ast.Attribute | ast.Subscript) and isinstance(each.ctx, ast.Store):
+                        self._assign(each, item)  # As in `for settings["rate"] in rates`.
                 for test in loop.ifs:
                     self._value(test)
             if is_unused and isinstance(node, ast.ListComp):
@@ -913,6 +958,8 @@ class Reader:
     def _library_call(self, call: LibraryCall) -> Value:
         """Note the effects of a call into a library, and return its result."""
         self._read_texts(call)
+        if call.name in METHODS and call.args:
+            self._look_up(call.args[0], call.owner, METHODS[call.name])
         if call.name in ("StreamHandler", "addHandler") and not self._calls:
             mark(call.given, Trait.LOG)
         if call.is_setting():
@@ -952,13 +999,30 @@ class Reader:
         is_indirect = call.origin.startswith("subprocess.") or bool(catalog.runs_program(call.origin))
         effects.writes_file |= Act.WRITES_FILE in acts and not (is_indirect or conventions.writes_sql(call.name))
         effects.may_append |= Act.WRITES_FILE in acts and (is_indirect or may_append(call))
+        if conventions.tests_file(call.name):
+            self._tested[call.node] = GAP
+        follows_program = any(each.place is Place.PROGRAMS and not each.only_reports for each in effects.accesses)
         for path in paths_of(call, acts):
             effects.paths.add(path._replace(if_missing=path.address in self._missing))
             if conventions.tests_file(call.name):
                 self._tested[call.node] = path.address
-        if database := opened_database(call):
+            elif follows_program and Act.READS_FILE in acts and not path.writes and GAP not in path.address:
+                effects.read_after_program.add(path.address)
+        for change, node in changes_of(call, acts):
+            if node is None or not is_temporary(node, self._current, self._own_calls()):
+                self._note_file_change(change, node)
+        if opened := opened_database(call):
+            database, file = opened
             is_own = any(map(self.is_of_one_item, call.node.args[:1]))
             effects.own_databases[database] = is_own and effects.own_databases.get(database, True)
+            if not any(is_temporary(each, self._current, self._own_calls()) for each in call.node.args[:1]):
+                effects.database_files.add(file)
+
+    def _note_file_change(self, change: FileChange, path: ast.expr | None) -> None:
+        if change.effect is Effect.APPENDED and path is not None:
+            change = change._replace(is_own=not change.is_fixed and self.is_of_one_item(path))
+        if change.effect is not Effect.REPLACED or change.address not in self._missing:
+            self._effects.file_changes[change] = None
 
     def _arguments(self, node: ast.Call) -> tuple[list[Value], dict[str, Value]]:
         args: list[Value] = []

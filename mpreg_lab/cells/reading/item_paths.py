@@ -41,6 +41,13 @@ def is_of_one_item(
     return tracer.is_temporary or (bool(loops) and all(_identifies(tracer.found, loop, namespace) for loop in loops))
 
 
+def is_temporary(path: ast.expr, statement: ast.stmt, calls: Sequence[OwnCall]) -> bool:
+    """Whether an expression is a temporary file that a function has made, or is inside such a folder."""
+    tracer = _Tracer(statement, set())
+    tracer.trace(path, calls)
+    return tracer.is_temporary
+
+
 def _identifies(names: set[str], loop: ast.For | ast.comprehension, namespace: Mapping[str, object]) -> bool:
     """Whether some variables tell the items of a loop apart."""
     match loop.target, loop.iter:
@@ -90,7 +97,7 @@ class _Tracer:
         self._visited.add(node)
         if isinstance(node, ast.Name):
             self._trace_name(node.id, calls)
-        elif isinstance(node, ast.Call) and conventions.makes_temporary_folder(_name_of(node)):
+        elif isinstance(node, ast.Call) and _makes_temporary_path(_name_of(node)):
             self.is_temporary |= bool(calls)
         else:
             for part in _parts_of(node):
@@ -113,6 +120,12 @@ class _Tracer:
             match each:
                 case ast.Assign([target], value) | ast.withitem(value, target) if target in stores:
                     self.trace(value, calls)
+                case ast.Assign([ast.Tuple([_, target])], ast.Call() as value) if target in stores:
+                    self.is_temporary |= bool(calls) and _name_of(value) == "mkstemp"
+
+
+def _makes_temporary_path(function: str) -> bool:
+    return function in ("NamedTemporaryFile", "mktemp") or bool(conventions.makes_temporary_folder(function))
 
 
 def _is_stored(name: ast.Name) -> bool:

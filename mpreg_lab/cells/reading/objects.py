@@ -11,6 +11,7 @@ import logging
 import operator
 import re
 import sys
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -279,6 +280,7 @@ class Existing:
         self.namespace = namespace
         self._named = {id(value) for name, value in list(namespace.items()) if is_users_variable(name)}
         self._known: dict[int, tuple[object, Object]] = {}
+        self._reals: dict[Object, object] = {}
         self._addresses: dict[int, set[int]] = {}
         self._kinds: dict[int, tuple[bool, bool, bool]] = {}
 
@@ -286,9 +288,14 @@ class Existing:
         """Return the description of a value, which is the same each time."""
         if id(real) not in self._known:
             self._known[id(real)] = real, Object()
+            self._reals[self._known[id(real)][1]] = real
             with suppress(Exception):  # A metaclass can raise anything. Sending the value reports that.
                 self._describe(real, self._known[id(real)][1])
         return frozenset([self._known[id(real)][1]])
+
+    def real_of(self, described: Object) -> Any:
+        """Return the value that an object describes. None: it does not exist yet."""
+        return self._reals.get(described)
 
     def described(self) -> Iterator[Object]:
         """Return the descriptions that were made so far."""
@@ -313,7 +320,7 @@ class Existing:
         """Return the objects of two values if one of them, or a part of it, may be in both. Markers do not count."""
         if not first or not second:
             return set()
-        reals = {each: real for real, each in self._known.values()}
+        reals = self._reals
         sides = [
             {each for each in side if Trait.CONSTANT not in each.traits and not is_marker(reals.get(each))}
             for side in (first, second)
@@ -342,14 +349,14 @@ class Existing:
     def imported(self, origin: str) -> Value:
         """Return the description of something in a module, given its full name."""
         real = self.member(origin)
-        if type(real) in (FunctionType, type) and _is_own(real):
+        if type(real) in (FunctionType, type) and is_own(real):
             return self.value(real)
         return constant(origin=origin)
 
     def in_module(self, origin: str) -> Value:
         """Return the description of a variable of a module, if it is a connection or an object of the user."""
         real = self.member(origin)
-        return self.value(real) if _is_own(type(real)) or _handles_in(real, 0) else NOTHING
+        return self.value(real) if is_own(type(real)) or _handles_in(real, 0) else NOTHING
 
     def _describe(self, real: Any, made: Object) -> None:
         kind = type(real)
@@ -357,7 +364,7 @@ class Existing:
             made.traits.add(Trait.CONSTANT)
             made.text = str(real) if kind is str or issubclass(kind, PurePath) else ""
             made.outline = str(real) if kind in (int, float) else ""
-        elif (kind is FunctionType or issubclass(kind, type)) and _is_own(real):
+        elif (kind is FunctionType or issubclass(kind, type)) and is_own(real):
             made.code = self._function(real) if kind is FunctionType else self._class(real)
             inside = made.code.methods or made.code.outer
             # Functions of modules name no variable of the notebook, and calls find them by name. As parts, all methods
@@ -383,7 +390,7 @@ class Existing:
             return "re.Pattern"
         name, owner = attribute_of(real, "__name__"), attribute_of(real, "__self__")
         is_method = owner is not None and not issubclass(type(owner), ModuleType) and id(owner) in self._named
-        if not callable(real) or type(name) is not str or is_method or _is_own(real):
+        if not callable(real) or type(name) is not str or is_method or is_own(real):
             return ""
         return f"{attribute_of(real, '__module__') or type(owner).__module__}.{name}"
 
@@ -398,9 +405,9 @@ class Existing:
             made.parts.add(Object({Trait.CONSTANT, Trait.LISTED_FORMULA}, text=formula))
         if kind is functools.partial and place_of(self._origin(real.func)):
             made.parts |= self.value(real.func)
-        if _is_own(kind):
+        if is_own(kind):
             made.parts |= self.value(kind)
-        if _is_own(kind) or defines(kind, "fit") or defines(kind, "get_n_splits") or package == "torch":
+        if is_own(kind) or defines(kind, "fit") or defines(kind, "get_n_splits") or package == "torch":
             made.traits.add(Trait.INSTANCE)
         # The clients of MongoDB have `__next__` only to refuse it.
         has_next = defines(kind, "__next__") and attribute_of(kind, "__iter__", default=True) is not None
@@ -408,12 +415,14 @@ class Existing:
             made.traits.add(Trait.ITERATOR)
             if _is_log_stream(real):
                 made.traits.add(Trait.LOG)
+        if issubclass(kind, logging.Handler) or id(real) in self._filled_by_handlers:
+            made.traits.add(Trait.LOG)
         if is_local(real) or catalog.of_widgets(f"{package}."):
             made.traits.add(Trait.LOCAL)
         if is_drawing(kind):
             made.traits |= {Trait.FIGURE, Trait.LOCAL}
             return
-        if not catalog.is_familiar(package) and not _is_own(kind):
+        if not catalog.is_familiar(package) and not is_own(kind):
             made.traits.add(Trait.UNFAMILIAR)
         if package in ("numpy", "pandas") and kind.__name__ in ("ndarray", "DataFrame", "Series"):
             made.traits.add(Trait.TABLE)
@@ -433,6 +442,16 @@ class Existing:
             for name in attributes:
                 made.hold(name, self.value(inner))
 
+    @functools.cached_property
+    def _filled_by_handlers(self) -> set[int]:
+        """The addresses of the containers that the user's own log handlers have or name, such as a list of records."""
+        values: list[Any] = []
+        for handler in _handlers():
+            emit = inspect.getattr_static(type(handler), "emit", None)
+            if type(emit) is FunctionType and is_own(emit):
+                values += [*vars(handler).values(), *map(emit.__globals__.get, global_names(emit.__code__))]
+        return {id(value) for value in values if issubclass(type(value), list | dict | set | deque)}
+
     def _inside(self, real: Any, depth: int, outer: tuple[str, ...] = ()) -> Iterator[tuple[Any, tuple[str, ...]]]:
         """Yield the variables, models, figures and own code in a value, with the callable attributes on their way."""
         if type(real) is functools.partial:
@@ -444,13 +463,13 @@ class Existing:
         for (how, name), inner in parts:
             kind = type(inner)
             attributes = (*outer, str(name)) if how == "attribute" and callable(inner) else outer
-            is_kernel, is_described, is_own = self._judged(kind)
+            is_kernel, is_described, is_of_user = self._judged(kind)
             if is_kernel or (type(inner) is dict and "__builtins__" in inner):
                 continue
             if is_described or id(inner) in self._named:
                 yield inner, attributes
                 continue
-            if is_own:
+            if is_of_user:
                 yield kind, attributes
             if depth > 1:
                 yield from self._inside(inner, depth - 1, attributes)
@@ -459,7 +478,7 @@ class Existing:
         """Return whether a class is of the kernel, is that of a function, model or figure, and is the user's."""
         if id(kind) not in self._kinds:
             is_described = kind in (FunctionType, MethodType) or defines(kind, "fit") or is_drawing(kind)
-            self._kinds[id(kind)] = _belongs_to_kernel(kind), is_described, _is_own(kind)
+            self._kinds[id(kind)] = _belongs_to_kernel(kind), is_described, is_own(kind)
         return self._kinds[id(kind)]
 
     def _function(self, function: FunctionType) -> Code:
@@ -472,7 +491,7 @@ class Existing:
 
     def _class(self, kind: type) -> Code:
         methods: dict[str, Value] = {}
-        for base in filter(_is_own, reversed(kind.__mro__)):
+        for base in filter(is_own, reversed(kind.__mro__)):
             for name, member in vars(base).copy().items():
                 function = attribute_of(member, "fget") or attribute_of(member, "__func__") or member
                 if type(function) is FunctionType:
@@ -486,7 +505,7 @@ def _handles_in(real: object, depth: int = 2) -> frozenset[Handle]:
     kind = type(real)
     if handles := _handles_of_class(kind):
         return handles
-    if not depth or not (kind in (dict, SimpleNamespace) or _is_own(kind)):
+    if not depth or not (kind in (dict, SimpleNamespace) or is_own(kind)):
         return frozenset()
     # One of each class is enough, and a large dict has few.
     parts = {id(type(inner)): inner for inner in parts_in(real)}
@@ -513,9 +532,12 @@ def _outline_of(real: Any) -> str:
     return "select" if kind.__name__.endswith("Select") else str(attribute_of(real, "text", ""))
 
 
+def _handlers() -> list[Any]:
+    return [reference() for reference in list(vars(logging).get("_handlerList", ()))]
+
+
 def _is_log_stream(real: object) -> bool:
-    handlers = [reference() for reference in list(vars(logging).get("_handlerList", ()))]
-    return any(attribute_of(handler, "stream") is real for handler in handlers)
+    return any(attribute_of(handler, "stream") is real for handler in _handlers())
 
 
 def _belongs_to_kernel(kind: type) -> bool:
@@ -538,6 +560,22 @@ def overlap(first: object, second: object) -> bool:
     return bool(sys.modules["numpy"].may_share_memory(first, second))
 
 
+def changes_with(changed: Any, other: Any) -> bool:
+    """Whether a table or a sparse matrix was made from an array without a copy, so that a change shows in both."""
+    kinds = [type(value).__module__.partition(".")[0] for value in (changed, other)]
+    # pandas copies what its own objects share before it writes, and gives out arrays that are read-only.
+    if kinds not in (["numpy", "pandas"], ["pandas", "numpy"], ["numpy", "scipy"], ["scipy", "numpy"]):
+        return False
+    array, holder = (changed, other) if is_array(changed) else (other, changed)
+    if not is_array(array) or not array.flags.writeable:
+        return False
+    if type(holder).__name__ in ("Series", "DataFrame"):
+        arrays = [block.values for block in holder._mgr.blocks]
+    else:
+        arrays = list(getattr(holder, "__dict__", {}).values())
+    return any(is_array(each) and overlap(array, each) for each in arrays)
+
+
 def has_array_formatter() -> bool:
     """Whether the print options of NumPy have a formatter."""
     read = attribute_of(sys.modules.get("numpy"), "get_printoptions")
@@ -549,7 +587,7 @@ def defines(kind: type, name: str) -> bool:
     return any(name in vars(base) for base in kind.__mro__)
 
 
-def _is_own(definition: Any) -> bool:
+def is_own(definition: Any) -> bool:
     """Whether a function or class is the user's, and not one of Python or a library."""
     module = str(attribute_of(definition, "__module__") or ("" if type(definition) is FunctionType else "builtins"))
     package = module.partition(".")[0]

@@ -39,11 +39,13 @@ _FIXED_PATTERN = re.compile(r"(^|\s)[\w./-]*(\*\.\w|/\*)")
 _ONE_FILE = re.compile(rf"""['"][^'"*?]*{GAP}[^'"*?/]*['"]""")
 _SCRIPT = re.compile(r"python[\d.]* (?:-[A-Zu]+ )*([\w./\\:-]+\.py) [^;&|<>]*")
 _MODE = re.compile(r"[rwax]([bt+]*|[:|](gz|bz2|xz|zst|\*)?)")
+_SUFFIX = re.compile(r"[\w-]*\.[A-Za-z]\w*")
 _SAFE_METHODS = ("get", "head", "options")
 _STATEMENTS = ("select", "insert", "update", "delete")
 _ANY_CODE = "<code>"
 LOCKS, COMMITS = "connect", "commit"
 """The verbs of accesses that count as writes, but change nothing by themselves."""
+WITHOUT_ROWS = frozenset((LOCKS, COMMITS, "begin", "pragma", "set"))
 
 
 class Access(NamedTuple):
@@ -167,6 +169,8 @@ def _text_of_result(call: LibraryCall) -> str:
         return f"{_method(call) or GAP} {_url(call)}"
     if name == "format":
         return formatted(text_of(call.owner))
+    if name in ("with_suffix", "replace") and call.args and _SUFFIX.fullmatch(suffix := text_of(call.args[-1])):
+        return GAP + suffix
     if conventions.keeps_text(name):
         return text_of(call.owner or call.given)
     return GAP
@@ -334,10 +338,10 @@ def _database_file(call: LibraryCall) -> str:
     return _file_name(text)
 
 
-def opened_database(call: LibraryCall) -> str:
-    """Return the address of the database that a call opens by its first argument. Empty: unknown, or none."""
+def opened_database(call: LibraryCall) -> tuple[str, str] | None:
+    """Return the address and the path of the database that a call opens by its first argument. None: it opens none."""
     opens = conventions.opens_database(call.name) and place_of(call.origin) is Place.DATABASE
-    return _database_file(call) if opens else ""
+    return (_database_file(call), _database_text(call).rpartition(":///")[2]) if opens and call.args else None
 
 
 def _file_name(text: str) -> str:

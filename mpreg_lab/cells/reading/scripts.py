@@ -13,6 +13,7 @@ from pathlib import Path
 
 from mpreg_lab.libraries import catalog, conventions
 
+from .file_changes import FileChange, changes_of_command
 from .library_calls import Act, LibraryCall
 from .objects import Value
 from .places import paths_of
@@ -40,6 +41,25 @@ def has_independent_runs(path: str) -> bool:
         return Path(path).is_file() and _is_independent(Path(path).read_text("utf-8"))
     except OSError, SyntaxError, ValueError, RecursionError:
         return False
+
+
+def changes_of_script(path: str) -> tuple[FileChange, ...]:
+    """Return the changes of files that a script for Python or a shell shows. Empty if it cannot be read."""
+    try:
+        if not path.endswith((".py", ".sh", ".bash")) or not Path(path).is_file():
+            return ()
+        source = Path(path).read_text("utf-8")
+        return _changes_in(source) if path.endswith(".py") else tuple(changes_of_command(source))
+    except OSError, SyntaxError, ValueError, RecursionError:
+        return ()
+
+
+@functools.lru_cache(16)
+def _changes_in(source: str) -> tuple[FileChange, ...]:
+    with warnings.catch_warnings(action="ignore"):  # The script reports its invalid escapes when it runs.
+        module = ast.parse(source)
+    reader = _ScriptReader()
+    return tuple([change for statement in module.body for change in reader.survey(statement).effects.file_changes])
 
 
 @functools.lru_cache(16)

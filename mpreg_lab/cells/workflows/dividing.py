@@ -134,7 +134,7 @@ class Division:
             lines = self._needs_of(flow) - self._required
             self.reject([each for each in stretch if each.node.lineno in lines] or stretch)
             return False
-        if (flow.doubts and not any(map(self.is_required, stretch))) or not flow.steps:
+        if (flow.remarks and not any(map(self.is_required, stretch))) or not flow.steps:
             self.reject(stretch)
             return False
         others = [each for each in self._statements if each not in stretch]

@@ -4,7 +4,8 @@
     totals = [total(shop) for shop in shop_ids()]
 
 The notation calls `shop_ids()` in the notebook, before the run. Here, line 1 may change what that returns, so a step
-calls it later. If that is impossible, the notebook still calls it, and a warning says so: most such waits are guesses.
+calls it later. If that is impossible, the line runs in the notebook, after those above it. If a line needs a step, the
+cell is refused where a line above writes what the call reads. Other waits are guesses, which refuse no cell.
 """
 
 from __future__ import annotations
@@ -12,7 +13,12 @@ from __future__ import annotations
 import ast
 from collections.abc import Mapping
 
+from mpreg_lab.cells.reading.effects import Effects
+from mpreg_lab.cells.reading.library_calls import FILE_ACTS
+from mpreg_lab.cells.reading.objects import Place
+from mpreg_lab.cells.reading.places import WITHOUT_ROWS
 from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.support.remarks import Note
 
 from .flow import Flow, Statement
 from .ordering import lists_late, too_early
@@ -57,9 +63,27 @@ def _moved_calls(statement: Statement) -> list[ast.AST]:
 
 
 def _keep(flow: Flow, statement: Statement, cause: str) -> None:
-    call = ast.unparse(_moved_calls(statement)[0])
+    call = _moved_calls(statement)[0]
     statement.is_early = True
-    flow.doubts.append(
-        f"line {statement.node.lineno}: {call} runs before the lines above it, because {cause}. If they change its "
-        "result, begin a new cell with this line. Otherwise, add | after()"
+    if flow.can_run_here(statement):
+        flow.rules.unmovable[statement.node.lineno] = f"must call {ast.unparse(call)} after the lines above it"
+    else:
+        refuse_if_stale(flow, statement, call, f"because {cause}. Begin a new cell with this line")
+
+
+def refuse_if_stale(flow: Flow, statement: Statement, call: ast.AST, words: str) -> None:
+    """Refuse a call that the notebook makes before the run, if a step above is known to change what it uses."""
+    places = _places(statement.effects, only_writes=False)
+    for other in flow.steps[: flow.steps.index(statement)]:
+        if not places.isdisjoint(_places(other.effects, only_writes=True)):
+            message = f"{ast.unparse(call)} would run before line {other.node.lineno} has written, {words}"
+            flow.obstacles.setdefault(statement, f"{message}. If it needs no wait, add | after()")
+    flow.remarks.append(
+        Note(f"line {statement.node.lineno}: {ast.unparse(call)} runs before the lines above it, {words}")
     )
+
+
+def _places(effects: Effects, *, only_writes: bool) -> set[Place]:
+    accesses = [each for each in effects.accesses if not only_writes or (each.writes and each.verb not in WITHOUT_ROWS)]
+    uses_files = bool(effects.file_changes) if only_writes else not effects.acts.isdisjoint(FILE_ACTS)
+    return {each.place for each in accesses if not each.only_reports} | ({Place.FILES} if uses_files else set())

@@ -119,7 +119,8 @@ def _with_named_waits(workflow: Workflow) -> Workflow:
 
     def awaited(step: Step) -> Iterator[StepName]:
         for name in step.after:
-            if isinstance(name, str):  # An earlier run has ended.
+            # An earlier run has ended. The notation cannot say that an item waits for another one.
+            if isinstance(name, str) and lines.get(name, name) != lines.get(step.name):
                 yield from awaited(steps[name]) if name in gates else [lines.get(name, name)]
 
     workflow = msgspec.structs.replace(workflow, steps=tuple([s for s in workflow.steps if s.name not in gates]))

@@ -15,13 +15,15 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, has, reach, union
+from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, changes_with, has, reach, union
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.sharing import share_objects
 from mpreg_lab.values.inspection.libraries import own_modules
+from mpreg_lab.values.inspection.texts import is_users_variable
 from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import parts_in
 from mpreg_lab.workflow.steps.wrappers import owner_of
@@ -31,6 +33,7 @@ from .stated_waits import Stated
 from .syntax import Wait
 
 _FEW_PARTS = 100
+_OF_MESSAGES = ("logging", "warnings", "_py_warnings")
 
 
 @dataclass(eq=False)
@@ -67,8 +70,8 @@ class Statement:
         foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
         reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
-        changed_globals: Those of them that it changes or assigns, if it is a `for` loop.
-        of_modules: The changed variables whose objects a module of the user has too, each with that module.
+        changed_globals: Those of them that it changes or assigns, if it is a loop.
+        changed_on_threads: Those that it changes or assigns, if steps share them.
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.
@@ -81,6 +84,10 @@ class Statement:
         is_ordered: Whether what it does outside of Python must follow an earlier statement.
         only_call_waits: Whether it waits only for checks, and the notebook may still evaluate its arguments.
         follows_removal: Whether a statement above it may remove files, so that those which exist now prove nothing.
+        expects_order: Whether it is a fan-out whose items overlap, but are not declared independent.
+        dependence: What its items do that makes them one step. Empty: nothing, or another attribute says it.
+        in_turn: What its items do that lets each wait for the one before. Empty: they may overlap.
+        only_waits_to_destroy: Whether they wait only because they remove or overwrite files.
         is_early: Whether the notebook makes its calls that need no result, although these should wait too.
         is_block: Whether it cannot be a line of the notation, even if it looks like one.
         seeded: The generators whose states it takes from the notebook. None: it does not return their states either.
@@ -98,7 +105,7 @@ class Statement:
     reached: dict[str, set[Object]] = field(default_factory=dict)
     late: set[str] = field(default_factory=set)
     changed_globals: list[str] = field(default_factory=list)
-    of_modules: dict[str, str] = field(default_factory=dict)
+    changed_on_threads: list[str] = field(default_factory=list)
     detached: set[str] = field(default_factory=set)
     returned: set[Object] = field(default_factory=set)
     shared: set[Object] = field(default_factory=set)
@@ -111,6 +118,10 @@ class Statement:
     is_ordered: bool = False
     only_call_waits: bool = False
     follows_removal: bool = False
+    expects_order: bool = False
+    dependence: str = ""
+    in_turn: str = ""
+    only_waits_to_destroy: bool = False
     is_early: bool = False
     is_here: bool = False
     is_block: bool = False
@@ -120,12 +131,6 @@ class Statement:
     def node(self) -> ast.stmt:
         """Its syntax tree, without options."""
         return self.written.node
-
-    @property
-    def expects_order(self) -> bool:
-        """Whether it is the fan-out for a `for` statement, whose author has not declared the items independent."""
-        written = self.written
-        return written.loop is not None and written.is_fan_out and not written.options and self.stated is None
 
     def uses_result(self, part: ast.AST) -> bool:
         """Whether a part of it reads a variable that a step has assigned."""
@@ -160,6 +165,9 @@ class Rules:
         stated: The options `after` of the cell.
         is_placed: See `Source`.
         never_early: The lines that must not have `changed_early`, because a block would get these variables.
+        unmovable: Why the calls in the arguments of some lines cannot wait on a node, by these lines.
+        on_threads, are_independent: See `Source`.
+        ignores_options: Whether the options of its lines were removed, to find out which lines need the notebook.
     """
 
     assigns: bool
@@ -174,6 +182,10 @@ class Rules:
     never_early: set[int] = field(default_factory=set)
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
+    unmovable: dict[int, str] = field(default_factory=dict)
+    on_threads: bool = False
+    are_independent: bool = False
+    ignores_options: bool = False
 
 
 def flow_of(written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> Flow:
@@ -196,19 +208,20 @@ class Flow:
         needed: The variables of the notebook that statements and their functions name.
         has_single_assignments: See `are_single_assignments`. If a line can be a call or a block with the same result,
             this chooses the form whose key caches have.
-        doubts: Messages about changes that are not followed.
-        doubts_draws: Whether one of them says that random numbers do not follow a seed.
+        remarks: The advice and the notes about its lines.
+        obstacles: The statements that can run neither as steps nor in the notebook, each with the message for that.
     """
 
     def __init__(self, written: Sequence[Written], namespace: Mapping[str, object], rules: Rules) -> None:
-        self.rules, self._namespace = rules, namespace
+        self.rules, self.namespace = rules, namespace
         self._written = written
         self.here: list[Statement] = []
         self.steps: list[Statement] = []
         self.latest: dict[str, Version] = {}
         self.made_here: dict[str, Statement] = {}
         self.has_single_assignments = are_single_assignments(written)
-        self.doubts: list[str] = []
+        self.remarks: list[Advice | Note] = []
+        self.obstacles: dict[Statement, str] = {}
         self.doubts_draws = False
         self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
         self.needed = set(self._last_use)
@@ -227,16 +240,36 @@ class Flow:
         follows_removal = False
         for position, each in enumerate(written):
             is_shown = each is written[-1] and each.has_value and not rules.assigns
-            assigns_globals = rules.assigns and _follows_globals(each)
+            assigns_globals = rules.assigns and self._follows_globals(each)
             effects = self._reader.read(each.node, is_shown=is_shown, assigns_globals=assigns_globals)
-            self._add(Statement(position, each, effects, follows_removal=follows_removal))
+            statement = Statement(position, each, effects, follows_removal=follows_removal)
+            statement.expects_order = each.is_fan_out and self._follows_globals(each) and each.after is None
+            self._add(statement)
             follows_removal |= effects.may_remove_files()
+
+    def _follows_globals(self, written: Written) -> bool:
+        """Whether a statement is a loop of plain Python. With options, its author has asked for a fan-out."""
+        node = written.node
+        if written.options:
+            return False
+        if written.loop is not None or isinstance(node, ast.For):
+            return True
+        if not written.is_fan_out or self.rules.are_independent:
+            return False
+        # Plain Python could not call a function of the cluster, and would not await an async one.
+        item = getattr(*call_place(node))  # type: ignore[arg-type]  # It is a fan-out.
+        function = getattr(item, "func", item)
+        root = root_of(function)
+        if not isinstance(root, ast.Name) or root not in free_names(node) or root.id in self._values:
+            return True
+        is_known = root.id in self.namespace or hasattr(builtins, root.id)
+        return is_known and not _is_async(look_up(ast.unparse(function), self.namespace))
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""
         roots = [root_of(each.func) for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
         names = {root.id for root in roots if isinstance(root, ast.Name) and not statement.inputs.get(root.id, True)}
-        return any(not (name in self._namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
+        return any(not (name in self.namespace or name in self.made_here or hasattr(builtins, name)) for name in names)
 
     def local_argument(self, function: str) -> str:
         """Return a variable that a call of a function needs, and that cannot be sent. Empty: there is none."""
@@ -250,13 +283,12 @@ class Flow:
         call = getattr(*call_place(statement.node))
         if not isinstance(call, ast.Call):
             return False
-        function = look_up(ast.unparse(call.func), self._namespace)
-        return type(function) in (FunctionType, MethodType, partial) and iscoroutinefunction(function)
+        return _is_async(look_up(ast.unparse(call.func), self.namespace))
 
     def changes(self, statement: Statement, name: str) -> bool:
         """Whether a statement or its functions may change the value that a variable has in the notebook."""
         changes = statement.effects.changes | statement.effects.hidden
-        return not changes.isdisjoint(reach(self._existing.value(self._namespace[name])))
+        return not changes.isdisjoint(reach(self._existing.value(self.namespace[name])))
 
     def _add(self, statement: Statement) -> None:
         effects = statement.effects
@@ -269,7 +301,7 @@ class Flow:
         statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
         if statement.is_here:
             self.here.append(statement)
-            self._doubt_early_logging(statement)
+            self._note_early_logging(statement)
             if effects.registers_callback:
                 self._note_hooked(statement)
             if statement.position < self.rules.here:
@@ -290,16 +322,14 @@ class Flow:
         statement.inputs.update(dict.fromkeys(statement.written.functions))
         self._follow_changes(statement, _names_of(code))
         self._follow_functions(statement, code)
-        if statement.detached:  # Their global variables are those of the step, and end with it.
-            self.doubts += [
-                f"line {statement.node.lineno} assigns {name!r} in a function, which other lines and the notebook do "
-                "not see. Return the value instead"
-                for name in sorted(effects.unmentioned)
-            ]
+        if statement.detached and effects.unmentioned:  # Their global variables are those of the step, and end with it.
+            self._needs_originals(statement, f"assigns {min(effects.unmentioned)!r} in a function")
         sent = self._sent_names(statement)
         self._check_place(statement, sent)
         self._check_values(statement, sent)
         self._check_unread(statement)
+        if reason := self.rules.unmovable.get(statement.node.lineno):
+            self._run_here(statement, reason, is_alone=True)
         self._check_callbacks(statement)
         self._check_logs(statement)
         self._check_identities(statement)
@@ -335,7 +365,7 @@ class Flow:
     def _before(self, name: str) -> Value:
         if name in self._values:
             return self._values[name]
-        return self._existing.value(self._namespace[name]) if name in self._namespace else NOTHING
+        return self._existing.value(self.namespace[name]) if name in self.namespace else NOTHING
 
     def _read(self, statement: Statement, names: Iterable[str]) -> None:
         statement.inputs.update({name: self.latest.get(name) for name in names})
@@ -364,7 +394,9 @@ class Flow:
         if not self._used_by_steps.isdisjoint(effects.assigns):
             return False
         if effects.settings:
-            return not hasattr(node, "body") and not any(map(self._affects_steps, effects.settings))
+            return not hasattr(node, "body") and not any(
+                self._affects_steps(statement, each) for each in effects.settings
+            )
         if effects.accesses_by_call and any(each.effects.accesses for each in self.steps):
             return False  # A default value or the body of a class must see what these have written.
         if self._takes_view(statement):
@@ -386,31 +418,35 @@ class Flow:
             whole = whole.func if isinstance(whole, ast.Call) else whole.value
         if whole is node.value or not isinstance(whole, ast.Name) or whole.id in self._values:
             return False
-        has_views = type(self._namespace.get(whole.id)).__name__ in ("ndarray", "list", "dict")
+        has_views = type(self.namespace.get(whole.id)).__name__ in ("ndarray", "list", "dict")
         return has_views and only_looks_up(node)
 
     def _is_small(self, name: str) -> bool:
         return name in self.made_here or all(Trait.CONSTANT in each.traits or each.code for each in self._before(name))
 
-    def _affects_steps(self, setting: str) -> bool:
+    def _affects_steps(self, statement: Statement, setting: str) -> bool:
         if catalog.sets_style(setting):
             return any(Act.PLOTS in each.effects.acts for each in self.steps)
         if catalog.sets_format(setting):
             return any(each.effects.acts & {Act.PRINTS, Act.FORMATS} for each in self.steps)
-        return bool(self.steps) and not setting.startswith(("sys.path", "logging", "warnings", "_py_warnings"))
+        if setting.startswith("logging"):  # Otherwise, only the records of the steps above are affected.
+            return bool(self.steps) and self.can_run_here(statement)
+        if setting.startswith(("warnings", "_py_warnings")):  # Other filters decide only what is shown.
+            return bool(self.steps) and any(text.startswith("error") for text in statement.effects.texts)
+        return bool(self.steps) and not setting.startswith("sys.path")
 
-    def _doubt_early_logging(self, statement: Statement) -> None:
-        """Name a setting of logging that overtakes a step. That step stays one, because its result is the same."""
+    def _note_early_logging(self, statement: Statement) -> None:
         if self.steps and any(setting.startswith("logging") for setting in statement.effects.settings):
-            self.doubts.append(
-                f"line {statement.node.lineno} changes logging before the run, so the change also applies to line "
-                f"{self.steps[-1].node.lineno}. To keep the order of plain Python, begin a new cell with the change"
+            above = self.steps[-1].node.lineno
+            self.remarks.append(
+                Note(f"line {statement.node.lineno} sets up logging before the run, also for line {above}")
             )
 
     def _check_place(self, statement: Statement, sent: set[str] | None) -> None:
         """Keep a statement with the values that cannot be sent to it."""
         if statement.effects.settings and not statement.written.options:
-            self._run_here(statement, "changes a setting")
+            of_messages = all(each.startswith(_OF_MESSAGES) for each in statement.effects.settings)
+            self._run_here(statement, "changes a setting", is_alone=of_messages)
         if Act.NEEDS_FRONTEND in statement.effects.own_acts:
             self._run_here(statement, "needs the notebook itself", is_alone=True)
         if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
@@ -448,10 +484,10 @@ class Flow:
             holder = {self._holder_of_function(statement, unsendable)}
             arguments = sent - holder
             # A search of large data would slow down each cell.
-            names = {name for name in self._with_globals(sent) - holder if not _is_long(self._namespace.get(name))}
+            names = {name for name in self._with_globals(sent) - holder if not _is_long(self.namespace.get(name))}
         for name in sorted(names - self._values.keys()):
-            if name in self._namespace and unsendable(self._namespace[name], name in arguments):
-                if self._can_run_here(statement):
+            if name in self.namespace and unsendable(self.namespace[name], name in arguments):
+                if self.can_run_here(statement):
                     self._run_here(statement, f"uses {name!r}, which cannot be sent to a node", is_alone=True)
                 elif not _calls_method_of(statement, name):  # Nodes on threads can share the object of a method.
                     self.rules.refused.add(statement.node.lineno)
@@ -467,7 +503,7 @@ class Flow:
         call = getattr(*call_place(node)) if isinstance(node, ast.Assign | ast.Expr) else None
         if statement.is_block or not isinstance(call, ast.Call) or statement.uses_result(call.func):
             return None
-        if not isinstance(root_of(call.func), ast.Name) or (self._has_writer and self._can_run_here(statement)):
+        if not isinstance(root_of(call.func), ast.Name) or (self._has_writer and self.can_run_here(statement)):
             return None
         loops = getattr(vars(node)["value"], "generators", ())
         sent = {*names_in(call.func)}
@@ -493,31 +529,24 @@ class Flow:
         holder = path.partition(".")[0]
         if [name.id for name in free_names(node)].count(holder) > 1:
             return ""
-        function = look_up(path, self._namespace)
-        if function is None or _is_long(self._namespace[holder]) or not unsendable(self._namespace[holder], True):
+        function = look_up(path, self.namespace)
+        if function is None or _is_long(self.namespace[holder]) or not unsendable(self.namespace[holder], True):
             return ""
         if unsendable(owner_of(function), True) or unsendable(function, True):
             return ""
         parts = Parts(only_references).follow(*only_references(function).references)
         return "" if any(unsendable(part.value, True) for part in parts.found) else holder
 
-    def _can_run_here(self, statement: Statement) -> bool:
+    def can_run_here(self, statement: Statement) -> bool:
         """Whether the notebook can run a statement and those above it. Some calls need a step."""
         if any(each.options for each in self._written[: statement.position + 1]):
             return False
         return not any(self.calls_registered(each) or self.calls_async(each) for each in (*self.steps, statement))
 
     def _check_unread(self, statement: Statement) -> None:
-        """Run a statement in order if its effects are unknown."""
-        if not statement.effects.unread:
-            return
-        reason = f"calls {statement.effects.unread}(), which is nested too deeply to be examined"
-        if self._can_run_here(statement):
-            self._run_here(statement, reason)
-        else:
-            self.doubts.append(
-                f"line {statement.node.lineno} {reason}. If it changes a value in place, later lines may not see that"
-            )
+        """Run a statement in order if its effects are unknown. If it must be a step, its node watches for changes."""
+        if statement.effects.unread and self.can_run_here(statement):
+            self._run_here(statement, f"calls {statement.effects.unread}(), which is nested too deeply to be examined")
 
     def _check_callbacks(self, statement: Statement) -> None:
         """Keep an object with a hook in the notebook. The hook of a copy would change copies of its variables."""
@@ -548,29 +577,28 @@ class Flow:
         if effects.compares_with_module:
             names = [name for name in effects.reads if not effects.compared.isdisjoint(reach(self._before(name)))]
             objects = f"objects of {names[0]!r}" if names else "objects"
-            self._needs_originals(statement, f"compares {objects} with `is` in a function")
+            self._needs_originals(statement, f"compares {objects} by identity in a function")
 
     def _check_sharing(self, statement: Statement) -> None:
         """Keep a call such as `train(model)` with a global optimizer. Arguments and functions are copied separately."""
-        of_functions = (statement.late - statement.inputs.keys() - self._values.keys()) & self._namespace.keys()
-        arguments = (statement.inputs.keys() - self._values.keys()) & self._namespace.keys()
+        of_functions = (statement.late - statement.inputs.keys() - self._values.keys()) & self.namespace.keys()
+        arguments = (statement.inputs.keys() - self._values.keys()) & self.namespace.keys()
         for pair in product(sorted(arguments), sorted(of_functions)):
             if not all(any(map(_is_data, self._before(name))) for name in pair):
                 continue
             may_change = Act.DIFFERENTIATES in statement.effects.acts or any(self.changes(statement, n) for n in pair)
-            if may_change and share_objects(*[self._namespace[name] for name in pair]):
+            if may_change and share_objects(*[self.namespace[name] for name in pair]):
                 self._needs_originals(statement, f"may change objects that {pair[0]!r} and {pair[1]!r} share")
                 return
 
     def _needs_originals(self, statement: Statement, reason: str) -> None:
-        """Run a statement in the notebook, or say that it has copies."""
-        if self._can_run_here(statement):
-            self._run_here(statement, reason)
+        """Run a statement in the notebook. If it or a line above it needs a step, the cell is divided or refused."""
+        if self.can_run_here(statement):
+            self._run_here(statement, reason, is_alone=self.rules.ignores_options)
             return
-        self.doubts.append(
-            f"line {statement.node.lineno} {reason}, but its step has copies. For the result of plain Python, "
-            "run the line in a plain cell"
-        )
+        remedy = "Remove its options" if statement.written.options else "Begin a new cell with it"
+        message = f"this line {reason}, but its step would have copies. {remedy}, or run it in a plain cell"
+        self.obstacles.setdefault(statement, message)
 
     def _is_for_later_cells(self, name: str, statement: Statement) -> bool:
         """Whether a variable outlasts the cell, and the notebook can run the lines that use it."""
@@ -582,7 +610,7 @@ class Flow:
         if uses <= {name, f"print({name})", f"type({name})"}:
             return True
         has_options = any(each.options for each in self._written if name in names_in(each.node))
-        return not (has_options or self.is_temporary(name, statement)) and self._can_run_here(statement)
+        return not (has_options or self.is_temporary(name, statement)) and self.can_run_here(statement)
 
     def is_temporary(self, name: str, statement: Statement) -> bool:
         """Whether the rest of the cell closes, deletes or replaces a variable."""
@@ -635,6 +663,7 @@ class Flow:
         statement.changed = seeing
         statement.is_block = True
         self._follow_modules(statement, changes)
+        self._check_memory(statement)
         for view, viewed in self._views:
             if not changes.isdisjoint(reach(viewed)):
                 self._join(statement, view)  # In the step, a copy of the view would not be a view of the copy.
@@ -673,15 +702,33 @@ class Flow:
     def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
         """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""
         for name in statement.changed:
-            if name in self.latest or name in self._values or name not in self._namespace:
+            if name in self.latest or name in self._values or name not in self.namespace:
                 continue
-            module = self._modules_by_value.get(id(self._namespace[name]))
+            module = self._modules_by_value.get(id(self.namespace[name]))
             if module is None or changes.isdisjoint(reach(self._before(name))):
                 continue
+            reason = f"changes {name!r}, which the module {module} has too"
             if self.rules.assigns and not statement.written.options:
-                self._run_here(statement, f"changes {name!r}, which the module {module} has too")
-            else:
-                statement.of_modules[name] = module
+                self._run_here(statement, reason)
+            elif self.rules.assigns or statement.effects.called or self._calls_module_below(statement):
+                self._needs_originals(statement, reason)
+
+    def _check_memory(self, statement: Statement) -> None:
+        """Keep a change of an array in the notebook if a table or a sparse matrix has the same memory."""
+        changed = sorted(self.namespace.keys() & statement.changed - self._values.keys() - self.latest.keys())
+        if not any(type(self.namespace[name]).__module__.startswith(("numpy", "pandas", "scipy")) for name in changed):
+            return
+        others = [name for name in list(self.namespace) if self.rules.assigns or name in self._last_use]
+        for name, other in product(changed, filter(is_users_variable, others)):
+            if other not in self._values and changes_with(self.namespace[name], self.namespace.get(other)):
+                self._needs_originals(statement, f"changes an array that {name!r} and {other!r} share")
+                return
+
+    def _calls_module_below(self, statement: Statement) -> bool:
+        """Whether a later statement names code of the user, which may read the variables of a module."""
+        below = [name for name, (at, _) in self._last_use.items() if at > statement.position]
+        modules = own_modules()
+        return any(each.code or each.origin in modules for each in reach(union(map(self._before, below))))
 
     @cached_property
     def _modules_by_value(self) -> dict[int, str]:
@@ -707,15 +754,16 @@ class Flow:
             hidden.update(each for each, count in counts.items() if count > 1 and each.code is None)
 
     def _changed_globals(self, statement: Statement, changes: set[Object], late: set[str]) -> list[str]:
-        """Return the variables that the functions of a `for` loop change in place. Note that its items are ordered."""
-        if not _follows_globals(statement.written):
+        """Return the variables that the functions of a loop change in place. Note that its items are ordered."""
+        is_followed = self._follows_globals(statement.written)
+        if not (is_followed or self.rules.on_threads):
             return []
         names = [name for name in late if not changes.isdisjoint(reach(self._before(name)))] if changes else []
         effects = statement.effects
-        statement.changed_globals = sorted(
-            {*names, *effects.unmentioned, *(late & effects.assigns.keys() - effects.certain)}
-        )
-        return names
+        changed = sorted({*names, *effects.unmentioned, *(late & effects.assigns.keys() - effects.certain)})
+        statement.changed_on_threads = changed if self.rules.on_threads else []
+        statement.changed_globals = changed if is_followed else []
+        return names if is_followed else []
 
     def _join_sharing(self, statement: Statement, changes: set[Object], names: Sequence[str]) -> None:
         """Join a statement with those that have given other names to what it changes."""
@@ -807,9 +855,10 @@ class Flow:
                     reason = f"uses {min(holders)!r}, whose code reads the variable {stale[0]!r}"
                     self._run_here(statement, reason, is_alone=True)
             else:
-                self.doubts.append(
-                    f"line {statement.node.lineno}: the code of {min(holders)!r} reads {stale[0]!r} from the "
-                    "notebook, and not from this cell. Pass the variable as an argument, or remove --no-assign"
+                self.obstacles.setdefault(
+                    statement,
+                    f"the code of {min(holders)!r} would read {stale[0]!r} from the notebook, and not from this cell. "
+                    "Pass the variable as an argument, or remove --no-assign",
                 )
             # The function may be called before the statement assigns one of its variables.
             if not hasattr(statement.node, "body") or function.code.names & self._values.keys():
@@ -847,12 +896,11 @@ class Flow:
             return maker is None or maker.is_here or self.latest[name].maker.position > maker.position
         if name not in self.made_here or maker is not None:
             return False
-        return name not in self._namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
+        return name not in self.namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
 
 
-def _follows_globals(written: Written) -> bool:
-    """Whether a statement is a `for` loop, or replaces one. With options, its author has asked for a fan-out."""
-    return (written.loop is not None or isinstance(written.node, ast.For)) and not written.options
+def _is_async(function: object) -> bool:
+    return type(function) in (FunctionType, MethodType, partial) and iscoroutinefunction(function)
 
 
 def _behind_fan_outs(statement: Statement) -> set[Statement]:

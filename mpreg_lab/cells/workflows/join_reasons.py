@@ -11,7 +11,6 @@ from mpreg_lab.cells.reading.scopes import assigned_names
 
 from .flow import Statement
 from .rewriting import is_fan_out_with_work
-from .shared_places import file_of_all_items
 
 
 def why_not_apart(statement: Statement, group: Collection[Statement]) -> str:
@@ -24,7 +23,9 @@ def why_not_apart(statement: Statement, group: Collection[Statement]) -> str:
     if not written.is_fan_out:
         return ""
     if statement.changed and effects.compared:
-        return f"compare objects of {statement.changed[0]!r} with `is`"
+        return f"compare objects of {statement.changed[0]!r} by identity"
+    if statement.dependence:
+        return statement.dependence
     is_stored = isinstance(written.node, ast.Assign) and not effects.assigns  # That is the change, as in `df["a"] =`.
     if statement.changed and (effects.called or (has(effects.changes, Trait.INSTANCE) and not is_stored)):
         return f"may change {statement.changed[0]!r}"
@@ -42,9 +43,7 @@ def why_not_apart(statement: Statement, group: Collection[Statement]) -> str:
 
 def why_loop_stays(statement: Statement, group: Collection[Statement]) -> str:
     """Like `why_not_apart`, for a statement that cannot replace its loop."""
-    if path := carried_file(statement):
-        return f"read and write {path!r}"
-    if statement.changed_globals:
+    if statement.changed_globals and not (statement.dependence or statement.effects.compared):
         return f"may change {statement.changed_globals[0]!r}"
     if reason := why_not_apart(statement, group):
         return reason
@@ -54,11 +53,6 @@ def why_loop_stays(statement: Statement, group: Collection[Statement]) -> str:
     if seen := sorted(statement.late.intersection(assigned_names(statement.written.loop))):
         return f"call a function that reads the loop variable {seen[0]!r} as a global variable"
     return ""
-
-
-def carried_file(statement: Statement) -> str:
-    """Return a file through which each item of a loop may depend on the one before. Empty: there is none."""
-    return file_of_all_items(statement) if statement.expects_order else ""
 
 
 def _why_joined(statement: Statement, group: Collection[Statement]) -> str:

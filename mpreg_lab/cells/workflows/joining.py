@@ -9,8 +9,10 @@ from graphlib import CycleError, TopologicalSorter
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import has_array_formatter
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
+from mpreg_lab.support.remarks import Note
 
 from .flow import Flow, Rules, Statement, Version, flow_of
+from .item_order import order_items
 from .ordering import order
 from .rewriting import Written, call_place, kind_of_option
 
@@ -19,41 +21,20 @@ def linked_flow(written: Sequence[Written], namespace: Mapping[str, object], rul
     """Return the flow of a cell, and join or order the statements that share something other than variables."""
     flow = flow_of(written, namespace, rules)
     _join_figures(flow.steps)
-    doubts = len(flow.doubts)
     _join_draws(flow)
-    flow.doubts_draws = len(flow.doubts) > doubts
+    order_items(flow)
     order(flow)
-    _doubt_formatter(flow)
-    _doubt_modules(flow)
-    for each in flow.steps:
-        if each.effects.is_incomplete:
-            flow.doubts.append(
-                f"line {each.node.lineno} calls more functions of your modules than can be examined. If one of them "
-                "changes a value in place, later lines may not see the change. Return the value instead"
-            )
+    _note_formatter(flow)
     return flow
 
 
-def _doubt_modules(flow: Flow) -> None:
-    """A step changes its own copy of an object, and the functions of a module read that of the module."""
-    for position, each in enumerate(flow.steps):
-        for name, module in each.of_modules.items():
-            if flow.rules.assigns or any(later.effects.called for later in flow.steps[position:]):
-                flow.doubts.append(
-                    f"line {each.node.lineno} changes a copy of {name!r}, so the module {module} cannot see that "
-                    f"change. Pass {name!r} as an argument, or run the line in a plain cell"
-                )
-
-
-def _doubt_formatter(flow: Flow) -> None:
+def _note_formatter(flow: Flow) -> None:
     """Of the print options of NumPy, other processes only receive plain values."""
     printing = [each for each in flow.steps if Act.PRINTS in each.effects.acts]
     settings = [ast.unparse(each.node) for each in flow.here if each.effects.settings]
     if printing and (has_array_formatter() or any("formatter=" in text for text in settings)):
-        flow.doubts.append(
-            f"line {printing[0].node.lineno}: on processes, arrays are printed without the formatter of "
-            "np.set_printoptions. The other print options apply"
-        )
+        text = "on processes, arrays are printed without the formatter of np.set_printoptions"
+        flow.remarks.append(Note(f"line {printing[0].node.lineno}: {text}. The other print options apply"))
 
 
 def _join_figures(statements: Sequence[Statement]) -> None:
@@ -91,29 +72,16 @@ def _join_draws(flow: Flow) -> None:
     ]
     if not open_ended:
         return
-    on_nodes = [each for each in open_ended if not _draws_early(each)]
     seeded = flow.rules.seeded
     if any(Act.SEEDS in each.effects.acts for each in flow.here):
         seeded = tuple(GLOBAL_GENERATORS)
     if not any(Act.SEEDS in each.effects.acts for each in users):
-        if any(each.written.options for each in users):  # As one step, the lines would share their options.
-            unseeded = [each for each in on_nodes if not _has_own_seed(each)]
-            if seeded and unseeded:
-                flow.doubts.append(
-                    f"line {unseeded[0].node.lineno} may draw random numbers, which do not follow the seed of the "
-                    "notebook. Set the seed in this cell, or give the line the option | seed(n)"
-                )
+        # As one step, the lines would share their options. If one does draw after a seed, its node reports that.
+        has_options = any(each.written.options for each in users)
+        if not seeded or (has_options and (len(users) > 1 or _has_own_seed(users[0]) or _draws_early(users[0]))):
             return
-        if not seeded:
-            return
-    if apart := _kept_apart([each for each in users if Act.SEEDS not in each.effects.own_acts]):
-        for each in apart:
-            if each in open_ended and not _has_own_seed(each):
-                flow.doubts.append(
-                    f"line {each.node.lineno} may draw random numbers, which do not follow the seed of the cell, "
-                    "because its options need steps of their own. Give the line the option | seed(n)"
-                )
-        users = [each for each in users if each not in apart]
+    apart = _kept_apart([each for each in users if Act.SEEDS not in each.effects.own_acts])
+    users = [each for each in users if each not in apart]
     if not users:
         return
     first = users[0]

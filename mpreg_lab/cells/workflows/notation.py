@@ -30,6 +30,7 @@ from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
+from mpreg_lab.workflow.growth import step_after
 from mpreg_lab.workflow.model import (
     EACH,
     FanOut,
@@ -163,7 +164,7 @@ class Draft:
         free_names: All other names except functions. They must exist in the notebook or be built-in.
         taken: The names that the latest build has given to steps. Those of stages join them.
         undefined: The names that its plain Python uses and the notebook does not have.
-        doubts: Messages about lines that can be read in two ways.
+        doubts: The advice and the notes about its lines.
     """
 
     def __init__(self, source: Source, cell: Cell) -> None:
@@ -288,6 +289,8 @@ def parse(
     ignores_options: bool = False,
     replacements: Replacements = Replacements(),  # noqa: B008  # A tuple.
     whole_lines: Collection[int] = (),
+    on_threads: bool = False,
+    are_independent: bool = False,
 ) -> Draft:
     """Parse the text of a cell without evaluating it.
 
@@ -298,7 +301,7 @@ def parse(
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
         stays: Why all statements must run in the notebook. Empty: they need not.
         defers_annotations, has_stages, may_be_cached, is_placed, needs_notebook: See `Source`.
-        replacements, whole_lines: See `Source` too.
+        replacements, whole_lines, on_threads, are_independent: See `Source` too.
         ignores_options: Whether to find out what needs the notebook if no line has options. Do not build the result.
         seeded: See `Source`. None: no magic has observed them, so the history in `namespace` is the hint.
 
@@ -311,6 +314,7 @@ def parse(
     source.needs_notebook = needs_notebook
     source.replacements = replacements
     source.whole_lines = whole_lines
+    source.on_threads, source.are_independent = on_threads, are_independent
     if seeded is None and type(history := namespace.get("In")) is list:
         seeded = seeded_in(history, namespace)
     source.seeded = seeded or ()
@@ -818,10 +822,13 @@ class _Evaluation:
             raise self._source.error(line.options.get(field, line.statement.value), message, step=name) from exc
         if function in BUILT_INTO_NODES and function in self._namesakes:
             step = with_sent_function(step, self._namesakes[function])
+        is_in_turn = line.in_turn and line_of(name) == line.name
         if made.items is None:
+            if is_in_turn and made.position:
+                step = step_after(step, StepName(f"{line.name}[{made.position - 1}]"))
             made.steps.append(step)
             return Ref(name)
-        made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole))
+        made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole, name if is_in_turn else None))
         return Ref(name, (EACH,))
 
     def _warn_of_amounts(self, line: Line) -> None:

@@ -5,6 +5,7 @@
     total = revenue()     # waits, because line 2 may write a database
 
 A statement waits for those in its `| after(...)`, for checks and clocks above it, and as `shared_places.py` says.
+One that may destroy data waits for all lines above it.
 """
 
 from __future__ import annotations
@@ -15,12 +16,15 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cache, partial
 
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
+from mpreg_lab.cells.reading.objects import defines
 from mpreg_lab.cells.reading.trees import all_names
+from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import conventions
 from mpreg_lab.types import StepName
 
+from .destruction import Destruction
 from .flow import Flow, Statement
-from .rewriting import call_place
+from .rewriting import call_place, kind_of_option
 from .shared_places import (
     Footprint,
     are_peers,
@@ -39,6 +43,7 @@ def order(flow: Flow) -> None:
     """Fill in the `waits` of all statements."""
     _follow_gates(flow)
     _follow_stated(flow)
+    _follow_threads(flow)
     _follow_places(flow)
     _follow_checks(flow)
 
@@ -73,6 +78,34 @@ def _follow_stated(flow: Flow) -> None:
                     each.is_ordered = True
 
 
+def _follow_threads(flow: Flow) -> None:
+    """Keep the order of the statements that change or use something which threads share."""
+    if not flow.rules.on_threads:
+        return
+    is_seeded = any(Act.SEEDS in each.effects.acts for each in flow.steps)
+    drawing: Statement | None = None
+    changers: dict[str, Statement] = {}
+    readers: dict[str, list[Statement]] = {}
+    changing = {name for each in flow.steps for name in each.changed_on_threads}
+    if flow.rules.are_independent:  # A counter or a list of results is no reason to wait then.
+        changing = {name for name in changing if defines(type(flow.namespace.get(name)), "fit")}
+    for each in [each for each in flow.steps if each.stated != ()]:
+        awaited: dict[Statement, str] = {}
+        has_own_seed = any(kind_of_option(*option) == "seed" for option in each.written.options)
+        if is_seeded and each.effects.acts & {Act.SEEDS, Act.DRAWS} and not has_own_seed:
+            awaited |= {drawing: "the random generator"} if drawing else {}
+            drawing = each
+        for name in sorted(changing & each.late):
+            awaited |= {changers[name]: repr(name)} if name in changers else {}
+            if name in each.changed_on_threads:
+                awaited |= dict.fromkeys(readers.pop(name, ()), repr(name))
+                changers[name] = each
+            else:
+                readers.setdefault(name, []).append(each)
+        for other, shared in awaited.items():
+            each.waits.setdefault(other, Wait(f"line {other.node.lineno} uses {shared} too"))
+
+
 def _follow_places(flow: Flow) -> None:
     """Add the waits for shared places, and drop all waits that follow from others."""
     users: dict[Statement, Footprint] = {}
@@ -95,15 +128,22 @@ def _follow_places(flow: Flow) -> None:
 
 
 def _follow_checks(flow: Flow) -> None:
-    """Let a statement that writes wait for the checks above it."""
+    """Let a statement that writes wait for the checks above it, and one that destroys data for all lines above it."""
     checks: list[Statement] = []
     earlier = _Earlier()
     footprint = cache(Footprint)
-    for each in flow.steps:
+    written: set[str] = set()
+    for position, each in enumerate(flow.steps):
         each.is_block |= _writes_beside_check(each)
         if checks and _writes(footprint(each)):
             others = [other for other in checks if not _are_peers(footprint(other), footprint(each))]
             _wait_for_checks(each, others, earlier, flow)
+        destruction = Destruction(each, flow.namespace, written)
+        if (position or _is_side_by_side(each)) and (words := destruction.of_rows() or destruction.of_files()):
+            each.is_block |= _is_side_by_side(each)
+            if each.stated != ():
+                _wait_for_all(each, flow.steps[:position], earlier, words)
+        written |= {change.address for change in each.effects.file_changes if change.effect is Effect.REPLACED}
         earlier.add(each)
         if each.effects.checks or _is_bare_check(each):
             checks.append(each)
@@ -140,19 +180,35 @@ def _wait_for_checks(statement: Statement, checks: Sequence[Statement], earlier:
     if not checks:
         return
     had_waits = bool(statement.waits)
-    ended = 0
-    for other in (*statement.waits, *_direct_sources(statement)):
-        ended |= earlier.ended[other]
-    added = {}
-    for check in reversed(checks):
-        if not ended >> check.position & 1:
-            added[check] = Wait(f"line {check.node.lineno} is a check")
-            ended |= earlier.ended[check]
-    statement.waits |= dict(reversed(added.items()))
+    _add_waits(statement, checks, earlier, "is a check")
     if _writes_in_arguments(statement):
         statement.is_ordered = True
     elif not had_waits:
         statement.only_call_waits = not _has_key_of_block(statement, checks, flow)
+
+
+def _wait_for_all(statement: Statement, above: Sequence[Statement], earlier: _Earlier, words: str) -> None:
+    """Add the waits of a statement that destroys data. They keep the form of its line, and thus its cache key."""
+    sources, had_waits = sources_of(statement, by_item=False), bool(statement.waits)
+    others = [each for each in above if each not in sources]
+    _add_waits(statement, others, earlier, f"must succeed before this line may {words}")
+    if above and _writes_in_arguments(statement):
+        statement.is_ordered = True
+    elif statement.waits and not had_waits:
+        statement.only_call_waits = True
+
+
+def _add_waits(statement: Statement, others: Sequence[Statement], earlier: _Earlier, reason: str) -> None:
+    """Add a wait for each of some statements whose end does not follow from other waits."""
+    ended = 0
+    for other in (*statement.waits, *_direct_sources(statement)):
+        ended |= earlier.ended[other]
+    added = {}
+    for other in reversed(others):
+        if not ended >> other.position & 1:
+            added[other] = Wait(f"line {other.node.lineno} {reason}")
+            ended |= earlier.ended[other]
+    statement.waits |= dict(reversed(added.items()))
 
 
 def _writes_in_arguments(statement: Statement) -> bool:

@@ -12,14 +12,15 @@ import re
 from collections.abc import Collection, Iterable
 from fnmatch import fnmatchcase
 from functools import cached_property
-from itertools import combinations, product
+from itertools import combinations, product, starmap
 
 from mpreg_lab.cells.reading.effects import Effects
 from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place
-from mpreg_lab.cells.reading.places import COMMITS, LOCKS, Access
+from mpreg_lab.cells.reading.places import COMMITS, LOCKS, WITHOUT_ROWS, Access
 from mpreg_lab.cells.reading.scripts import files_named_in, has_independent_runs
 from mpreg_lab.cells.reading.texts import GAP, files_in, may_be_equal, words_in
+from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.workflow.cell_lines import FOR_FILE
 
@@ -30,7 +31,6 @@ from .syntax import Wait
 _PATH = re.compile(r"\S*\.[A-Za-z]\w*")
 _WITHOUT_CONTENT = ("connect", "isdir", "is_dir")
 """Calls that name a path, but read nothing that an earlier item of a loop has written there."""
-_WITHOUT_ROWS = frozenset((LOCKS, COMMITS, "begin", "pragma", "set"))
 _READS = frozenset((Act.READS_FILE, Act.LISTS_FILES))
 
 
@@ -132,6 +132,8 @@ class Footprint:
 def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
     """Return why a statement must wait for an earlier one. None: it need not."""
     line = earlier.statement.node.lineno
+    if _append_to_one_file(earlier.effects, later.effects):
+        return Wait(_reason(line, Access(Place.FILES, writes=True)))
     if earlier.accesses or later.accesses:
         if _are_like(earlier, later):
             return None
@@ -147,6 +149,12 @@ def wait_between(earlier: Footprint, later: Footprint) -> Wait | None:
         # The cache compares the files themselves.
         return Wait(_reason(line, Access(Place.FILES, Act.WRITES_FILE in earlier.effects.acts)))
     return None
+
+
+def _append_to_one_file(first: Effects, second: Effects) -> bool:
+    """Whether the rows of two statements may end up in one file. Even like calls then keep their order."""
+    paths = [[each.address for each in user.file_changes if each.effect is Effect.APPENDED] for user in (first, second)]
+    return any(starmap(may_be_equal, product(*paths)))
 
 
 def may_outdate(earlier: Footprint, later: Footprint) -> bool:
@@ -242,18 +250,14 @@ def file_of_all_items(statement: Statement) -> str:
     effects = statement.effects
     uses = [each for each in effects.paths if GAP not in each.address and each.verb not in _WITHOUT_CONTENT]
     uses += [each._replace(writes=False) for each in effects.accesses if each.place is Place.PROGRAMS]
-    queries = [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in _WITHOUT_ROWS]
+    queries = [each for each in effects.accesses if each.place is Place.DATABASE and each.verb not in WITHOUT_ROWS]
     uses += [each for each in queries if not effects.own_databases.get(each.address)]
     read, written = ({each.address for each in uses if each.writes == writes} for writes in (False, True))
     return min((read & written) - {""} - existing_files(statement), default="")
 
 
 def existing_files(statement: Statement) -> set[str]:
-    """Return the files that the items of a loop only need in order while they are missing, and that exist.
-
-    Such a file is written only if it is missing, or it is a log that gets a header if it is. The rows of a table
-    of results keep their order. The name of a log is only a guess, so `overtaking.py` warns if its rows differ.
-    """
+    """Return the files that the items of a loop write only if they are missing, and that exist."""
     effects = statement.effects
     if statement.follows_removal or Act.REMOVES_FILE in effects.acts:
         return set()
@@ -262,16 +266,14 @@ def existing_files(statement: Statement) -> set[str]:
     for path in tested:
         uses = [each for each in (*effects.paths, *effects.accesses) if each.address == path]
         uses = [each for each in uses if not each.if_missing and not conventions.tests_file(each.verb)]
-        is_log = conventions.is_log_file(path.lower()) and all(each.appends and each.writes for each in uses)
-        is_harmless = is_log or not any(each.writes for each in uses)
-        if is_harmless and os.path.exists(path):  # noqa: PTH110  # Any text may come here.
+        if not any(each.writes for each in uses) and os.path.exists(path):  # noqa: PTH110  # Any text may come here.
             found.add(path)
     return found
 
 
 def only_inserts(statement: Statement) -> bool:
     """Whether a statement uses databases only to add rows, as others append to a log."""
-    verbs = {each.verb for each in statement.effects.accesses if each.place is Place.DATABASE} - _WITHOUT_ROWS
+    verbs = {each.verb for each in statement.effects.accesses if each.place is Place.DATABASE} - WITHOUT_ROWS
     return bool(verbs) and verbs <= {"insert", "create"}
 
 
@@ -370,16 +372,15 @@ def _may_share_file(earlier: Footprint, later: Footprint) -> bool:
     may_name_one = not are_named or _overlap(earlier.paths, later.paths)
     if (first.own_acts | second.own_acts) & FILE_ACTS:
         return Act.LISTS_FILES in acts or may_name_one
-    if first.called == second.called:  # Calls of one function usually have a file each, or share a log.
+    if first.called == second.called:  # Calls of one function usually have a file each.
         return _passes_file(earlier, later)
     if Act.REMOVES_FILE in acts or (Act.WRITES_FILE in first.acts and second.acts & _READS):
         is_listed = Act.LISTS_FILES in acts and Act.WRITES_FILE not in first.acts & second.acts
         return is_listed or may_name_one
     if first.acts & _READS and earlier.files and later.files:
         return may_name_one
-    # Functions that only write need an order if they replace the same file.
-    is_log = "a" in first.texts & second.texts
-    return not is_log and any(not path.startswith((".", "_")) for path in {*earlier.paths} & {*later.paths})
+    # Functions that only write need an order if they change the same file.
+    return any(not path.startswith((".", "_")) for path in {*earlier.paths} & {*later.paths})
 
 
 def _covers_path(user: Effects, other: Effects) -> bool:

@@ -65,11 +65,13 @@ class Source:
         lines: The lines without line endings, split in the same way as by Python.
         functions: The names of options that the notebook uses for functions of its own.
         variables: The names of the notebook, except modules.
-        doubts: Messages about lines that can be read in two ways.
+        doubts: The advice and the notes about its lines.
         defers_annotations: Whether an earlier cell has imported `annotations` from `__future__`.
         has_stages: Whether its loops get stages, so that their lines can have options.
         seeded: The global generators that have a seed.
         may_be_cached: Whether its steps may use the cache. See `Reader`.
+        on_threads: Whether its steps run in this process, where their functions share the global variables.
+        are_independent: Whether its author has declared the items of its comprehensions independent.
         is_placed: Returns whether the function of a name may call one that only some nodes may run.
         needs_notebook: Returns whether the function of a name changes variables, of which a step would have copies.
         replacements: The parts that the notebook has evaluated for an earlier run of the same cell.
@@ -79,10 +81,12 @@ class Source:
     def __init__(self, text: str, namespace: Mapping[str, object] = MappingProxyType({})) -> None:
         self.functions = {name for name in cell_words() if _is_own_function(namespace.get(name))}
         self.variables = {name for name, value in list(namespace.items()) if type(value) is not ModuleType}
+        self._modules = namespace.keys() - self.variables
         self.doubts: list[str] = []
         self.defers_annotations = False
         self.has_stages = False
         self.may_be_cached = True
+        self.on_threads = self.are_independent = False
         self.seeded: tuple[str, ...] = ()
         self.is_placed: Callable[[str], bool] | None = None
         self.needs_notebook: Callable[[str], bool] | None = None
@@ -90,6 +94,10 @@ class Source:
         self.whole_lines: Collection[int] = ()
         self.text = dedented(text)
         self.lines = re.split(r"\r\n?|\n", self.text)
+
+    def is_known(self, name: str) -> bool:
+        """Whether the notebook or Python has a name. Otherwise, only the cluster can have such a function."""
+        return name in self.variables or name in self._modules or hasattr(builtins, name)
 
     def tree(self) -> ast.Module:
         """Return the syntax tree of the text.
@@ -333,6 +341,7 @@ class Line:
         uses: The steps and fan-outs that it refers to, by their names in the line.
         after: The steps and fan-outs that it only waits for.
         waits: Why it does.
+        in_turn: Whether each step of a fan-out waits for the one before.
         group: See `Use.group`. None: it is none of the user's statements.
         always_runs: Whether it stays out of the cache, unless it has that option.
         inner_steps: How many expressions with results its arguments contain.
@@ -371,7 +380,7 @@ class Line:
         self.uses: dict[str, StepName] = {}
         self.after: list[StepName] = []
         self.waits: tuple[Wait, ...] = ()
-        self.always_runs = self.is_expression = False
+        self.always_runs = self.is_expression = self.in_turn = False
         self.local_calls: list[ast.Call] = []
         self.whole_arguments: list[ast.Call] = []
 
@@ -487,9 +496,6 @@ class Line:
             raise PlainPython
         return value, followers[::-1]
 
-    def _doubt(self, call: ast.Call, message: str) -> None:
-        self._source.doubts.append(f"line {call.lineno}: | {self._source.segment(call)} {message}")
-
     def _function_name(self, func: ast.expr) -> FunctionName:
         root = root_of(func)
         assert isinstance(root, ast.Name)  # Otherwise, it is a method.
@@ -516,8 +522,6 @@ class Line:
         name = option_name(word)
         if name is None:
             self._refuse(option.func, f"there is no option {word!r}. {hint_in_cell(word)}")
-        if word in self._source.functions:
-            self._doubt(option, f"is the option, and not your function {word!r}. To call that function, rename it")
         known = STEP_OPTIONS[name]
         field = known.value.field
         if field in self.options:
@@ -525,6 +529,8 @@ class Line:
         if not _fits(known, option):
             self._refuse(option, f"expected {f'{name}() or ' if known.is_switch else ''}{signature(name)}")
         values = option.args
+        if word in self._source.functions:
+            self._refuse(option, f"{word!r} is an option, and also a function of yours. Rename that function")
         self.options[field] = self._known_before(values[0]) if values else ast.copy_location(ast.Constant(True), option)
         self.written[field] = f"{word}({known.value.placeholder})"
         for keyword in option.keywords:
@@ -588,23 +594,26 @@ class Line:
             self.items = self._compiled(ast.copy_location(ast.Tuple(values, ast.Load()), fan_out))
         self._kinds.update(dict.fromkeys(variables, "member"))
         function, call = self._call(fan_out.elt)
-        self._doubt_single_draw()
+        self._refuse_single_call(fan_out.elt)
         self.variables = variables
         item = ast.Starred(ast.Name(ITEM, ast.Load()), ast.Load())
         return function, ast.copy_location(ast.Call(_function(variables, call), [item], []), call)
 
-    def _doubt_single_draw(self) -> None:
-        """Say so if a call in an argument may give another value each time, because all items get the same one."""
+    def _refuse_single_call(self, item: ast.expr) -> None:
+        """Leave an item to Python if a call in an argument may give another value each time. It would run once."""
         for call in self.local_calls:
             name = ast.unparse(call.func)
             is_own = name.isidentifier() and not name[0].isupper() and not hasattr(builtins, name)
-            if is_own or _DRAWS.search(name):
-                self._source.doubts.append(
-                    f"line {call.lineno}: {self._source.segment(call)} runs once, and all items get this value, "
-                    "because the items are not known before the run. For a value per item, move the call into the "
-                    "function, or pass a loop variable to the call. Otherwise, give the call its own line"
-                )
-                return
+            if not (is_own or _DRAWS.search(name)):
+                continue
+            root = root_of(getattr(without_options(item), "func", item))
+            if not isinstance(root, ast.Name) or self._source.is_known(root.id):
+                raise PlainPython
+            self._refuse(
+                call,
+                f"{self._source.segment(call)} would run once for all items, because these are not known before the "
+                "run. Give the call its own line, or move it into the function",
+            )
 
     def _loop_variables(self, target: ast.expr) -> list[str]:
         nodes = list(ast.walk(target))

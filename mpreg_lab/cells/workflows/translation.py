@@ -38,7 +38,7 @@ from mpreg_lab.workflow.steps.blocks import (
 )
 from mpreg_lab.workflow.steps.step_options import option_name
 
-from .early_calls import keep_needed_items, keep_unsendable_calls
+from .early_calls import keep_needed_items, keep_unsendable_calls, refuse_if_stale
 from .export import GATE
 from .flow import Flow, Rules, Statement, Version
 from .join_reasons import why_not_apart
@@ -122,23 +122,26 @@ def translate(
         raise source.error(options[0][1], message)
     refuse_later_names(source, [each.node for each in written], stated)
     rules = Rules(assigns, unsendable, source.seeded, stated=stated, may_be_cached=source.may_be_cached)
-    rules.is_placed = source.is_placed
+    rules.is_placed, rules.ignores_options = source.is_placed, ignores_options
+    rules.on_threads, rules.are_independent = source.on_threads, source.are_independent
     if stays:
         rules.here, rules.reason = len(written), stays
         return _cell_of(source, namespace, linked_flow(written, namespace, rules), earlier)
     note_functions(written, namespace)
     written = list(with_calls_apart(written, namespace))
     while True:
-        before = len(rules.never_early)
+        before = len(rules.never_early), len(rules.unmovable)
         cell = _cell_of(source, namespace, flow_with_fan_outs(source, written, namespace, rules), earlier)
-        if len(rules.never_early) == before:
+        if (len(rules.never_early), len(rules.unmovable)) == before:
+            for statement, message in cell.flow.obstacles.items():
+                raise source.error(statement.node, message)
             return cell
 
 
 def _cell_of(source: Source, namespace: Scope, flow: Flow, earlier: Collection[str]) -> Cell:
     keep_unsendable_calls(flow, namespace)
     while True:
-        source.doubts[:] = flow.doubts
+        source.doubts[:] = flow.remarks
         try:
             # A copy, because statements of the cell can assign variables before `with_whole` is called.
             return _translated(source, dict(namespace), flow, earlier)
@@ -326,6 +329,9 @@ class _Translation:
         for name in added:
             for line in filter(None, (self.cell.lines[name], self.cell.lines[name].whole)):
                 line.group = number
+        if len(group) == 1 and group[0].in_turn:
+            for name in added:
+                self.cell.lines[name].in_turn = self._kinds[name] != "step"
         after, waits = waits_of(group, self._ends_of)
         outdating, _ = waits_of(group, self._ends_of, outdating=True)
         if outdating and (others := [name for name in after if name not in outdating]):
@@ -404,14 +410,13 @@ class _Translation:
         is_registered = self._flow.calls_registered(statement)
         is_awaited = statement.is_ordered and self._flow.calls_async(statement)
         if early and (is_registered or is_awaited):
-            self._source.doubts.append(
-                f"line {statement.node.lineno}: {ast.unparse(early[0])} runs before the lines that this one waits "
-                "for. Give it a line of its own"
-            )
+            refuse_if_stale(self._flow, statement, early[0], "because it is an argument. Give it a line of its own")
         if is_registered:
             return False
         if _is_misread(statement, self._flow) or (early and not is_awaited):
             return True
+        if statement.in_turn and any(call in statement.effects.writing and call is not top for call in ast.walk(top)):
+            return True  # The write in its argument must wait for the item before, too.
         calls = [each for each in ast.walk(statement.node) if isinstance(each, ast.Call)]
         roots = {root.id for call in calls if isinstance(root := root_of(call.func), ast.Name)}
         if any(not statement.inputs.get(name) for name in roots & self._unknown_to_cluster) or any(

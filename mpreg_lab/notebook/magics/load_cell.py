@@ -165,6 +165,7 @@ class LoadCell(NamedTuple):
         """Return the cluster, the workflow, and the messages about the text, which are the same for each item."""
         cell = WorkflowCell(options, self.text)
         cell.follows_seeds = False  # Each request would draw the same numbers.
+        cell.are_independent = True  # Its requests overlap anyway.
         with cell.without_traceback():
             try:
                 with redirect_stdout(StringIO()) as messages:

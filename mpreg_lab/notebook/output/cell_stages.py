@@ -15,7 +15,7 @@ from mpreg_lab import terminal
 from mpreg_lab.client.placement import Placements
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.cluster.local import LocalCluster
-from mpreg_lab.errors import MpregError, RunFailedError
+from mpreg_lab.errors import MpregError, RunError, RunFailedError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, members
 from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.stages.failures import (
@@ -211,10 +211,11 @@ class LoopFailures:
         drawing = {name for name in failed if isinstance(run.errors[name], NeedsSeedError)}
         # On threads, a call also sees the draws of other steps.
         numbers = {_number_of(name, run) for name in drawing} if changed_generators(rests.states) else set()
-        for number in sorted(numbers & rests.overtaken):
-            terminal.warn(
-                f"line {number}: the calls inside the arguments have drawn out of turn, so the numbers do not follow "
-                "the seed as in plain Python. Give this line a cell of its own"
+        if late := numbers & rests.overtaken:
+            raise RunError(
+                f"line {min(late)}: the calls inside the arguments have drawn out of turn, so the numbers would not "
+                "follow the seed. Give this line a cell of its own",
+                run=run,
             )
         overtaken = rests.overtaken.union(range(max(numbers, default=0)))
         self._rests = rests._replace(states=generator_states(rests.states), overtaken=overtaken)

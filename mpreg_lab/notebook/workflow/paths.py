@@ -137,6 +137,8 @@ def _serial_loop(read: ReadCell) -> tuple[int, str]:
     fan_outs = {line.group for line in translated.lines.values() if line.is_group or line.items is not None}
     serial = [use for use in translated.outcome.uses.statements if use.is_serial and use.group not in fan_outs]
     lines = {use.line for use in serial if not (use.is_brief or use.needs_step)}
+    # The engine for cells in order lets such items overlap, because it postpones or undoes what they destroy.
+    lines |= {each.node.lineno for each in read.flow.steps if each.only_waits_to_destroy}
     if not (lines := lines - {*read.splitter.lines_with_stages}):
         return 0, ""
     from mpreg_lab.notebook.parallel.dry_run import loops_in, would_be_parallel  # Most cells have no such loop.

@@ -17,7 +17,6 @@ from mpreg_lab.cells.workflows.flow import Flow
 from mpreg_lab.cells.workflows.notation import Draft, parse
 from mpreg_lab.cells.workflows.process_state import writes_variable
 from mpreg_lab.cells.workflows.rewriting import import_ahead
-from mpreg_lab.cells.workflows.shared_tables import SharedTable
 from mpreg_lab.client.placement import Placements
 from mpreg_lab.earlier_cells import seeded_generators
 from mpreg_lab.errors import MpregError, NotationError
@@ -32,7 +31,7 @@ from mpreg_lab.notebook.output.errors import displayed_as, error_lines
 from mpreg_lab.notebook.output.placed_calls import watching_placed_calls
 from mpreg_lab.notebook.output.resumption import HeldOutput
 from mpreg_lab.stages.splitter import Splitter
-from mpreg_lab.support.remarks import Advice, Note, may_advise
+from mpreg_lab.support.remarks import Advice, may_advise
 from mpreg_lab.types import StepName
 from mpreg_lab.values.inspection.bytecode import with_inner
 from mpreg_lab.values.inspection.imported_notebooks import is_imported_notebook
@@ -59,6 +58,7 @@ class WorkflowCell:
     Attributes:
         ignores_options, replacements, whole_lines: See `parse`.
         needed: See `Resumption`.
+        are_independent: See `Source`.
         follows_seeds: Whether its steps continue the seeded generators of the notebook.
         continues: The execution of the cell of which it is a stretch. None: it is a whole cell.
         held: The output of steps that waits for the lines above them.
@@ -75,6 +75,7 @@ class WorkflowCell:
         self.whole_lines = frozenset[int]()
         self.needed: Collection[str] = ()
         self.follows_seeds = True
+        self.are_independent = options.threads
         self.continues: Execution | None = None
         self.began_at = runtime.time()
         self.lines: Mapping[StepName, int] = {}
@@ -185,14 +186,10 @@ def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
 
 
 def say_doubts(read: ReadCell) -> None:
-    """Show the doubts about the text of a cell."""
-    for doubt in read.splitter.doubts:
-        if isinstance(doubt, SharedTable) and read.cell.options.jobs == 1:
-            continue
-        if not isinstance(doubt, Advice | Note):
-            terminal.warn(doubt)
-        elif isinstance(doubt, Note) or may_advise():
-            terminal.say(doubt)
+    """Show the notes and the advice about the text of a cell."""
+    for remark in read.splitter.doubts:
+        if not isinstance(remark, Advice) or may_advise():
+            terminal.say(remark)
 
 
 def _translate(
@@ -225,6 +222,8 @@ def _translate(
         needs_notebook=needs_notebook,
         replacements=cell.replacements,
         whole_lines=cell.whole_lines,
+        on_threads=cell.follows_seeds and _is_on_threads(cell.options),
+        are_independent=cell.are_independent,
     )
     return draft, Splitter(draft, namespace, nodes_of(cluster, namespace))
 
@@ -250,6 +249,13 @@ def _is_unsendable(options: WorkflowOptions, value: object, is_argument: bool) -
         return False
     # Functions on threads use their global variables without copies.
     return is_argument or not (options.threads or has_only_threads(running_cluster(options.notebook, options.cluster)))
+
+
+def _is_on_threads(options: WorkflowOptions) -> bool:
+    try:
+        return options.threads or has_only_threads(running_cluster(options.notebook, options.cluster))
+    except MpregError:  # A run reports that later, and a dry run needs no cluster.
+        return False
 
 
 def _may_be_cached(options: WorkflowOptions, text: str) -> bool:

@@ -5,13 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from mpreg_lab.cells.workflows.shared_tables import SharedTable
+from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.flow import Statement
 from mpreg_lab.client.calls.advice import advise
+from mpreg_lab.client.calls.progress import is_wanted
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.notebook.clusters import AnyCluster, is_connection
 from mpreg_lab.notebook.display.run_display import watch
 from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.output.cell_stages import LoopFailures
+from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 
 from .building import BuiltWorkflow
 from .options import can_use_threads
@@ -59,9 +62,19 @@ def _advise_on_speed(submission: Submission, cluster: AnyCluster) -> None:
     options = submission.built.read.cell.options
     has_lost = submission.clock.advise(submission.run)
     if not has_lost and not options.threads:  # The remedies are clusters, which --threads would not use.
-        shares_table = any(isinstance(doubt, SharedTable) for doubt in submission.built.read.splitter.doubts)
-        may_use_threads = not (options.jobs or shares_table) and can_use_threads(submission.built.workflow, cluster)
+        if in_turn := [each for each in submission.built.read.flow.steps if each.in_turn]:
+            _advise_on_turns(in_turn[0], submission.run)
+            return
+        may_use_threads = not options.jobs and can_use_threads(submission.built.workflow, cluster)
         advise(submission.run.record, may_use_threads=may_use_threads, in_magic=True)
+
+
+def _advise_on_turns(loop: Statement, run: Run) -> None:
+    if run.record.now_s >= WORTH_ADVICE_S and is_wanted() and may_advise():
+        terminal.advise(
+            f"line {loop.node.lineno}: the items {loop.in_turn}, so they have run in turn. "
+            "If they are independent, add an option such as | limit(8)"
+        )
 
 
 def end_without_steps(built: BuiltWorkflow) -> object:

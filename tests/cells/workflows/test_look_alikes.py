@@ -61,7 +61,8 @@ def test_an_item_waits_for_a_whole_fan_out_only_if_it_may_read_the_files_of_othe
         "subprocess.getoutput('cat parts/*.csv')": True,
         """duckdb.sql(f"select count(*) from 'parts/{k}.csv'").df()""": False,
         "pd.read_csv(f'parts/{k}.csv'), pd.read_csv('rates.csv')": False,
-        "open(f'parts/{k}.csv').read(), count('a.db')": False,
+        "open(f'parts/{k}.csv').read(), count('a.db')": True,  # It changes rows.
+        "open(f'parts/{k}.csv').read()": False,
         "glob.glob(f'{k}/*.csv')": False,
         "subprocess.getoutput(f'cat parts/{k}.csv')": False,
     }
@@ -134,7 +135,7 @@ def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(de
     expected = {
         "if not os.path.exists('a.log'):\n Path('a.log').write_text('')\nreturn open('a.log').read()": "fan-out",
         "p = Path('a.log')\nif p.is_file():\n return p.read_text()\np.write_text('')": "fan-out",
-        "pd.DataFrame().to_csv('a.log', mode='a', header=not os.path.exists('a.log'))": "fan-out",
+        "pd.DataFrame().to_csv('a.log', mode='a', header=not os.path.exists('a.log'))": "whole",
         "p = Path('a.log')\nif not p.exists():\n p.write_text('')\np.write_text(p.read_text() + 'x')": "whole",
         "p = Path('a.log')\nif p.exists():\n k = p.read_text()\np.open('a').write(k)": "whole",
     }
@@ -146,7 +147,7 @@ def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(de
 
 
 def test_a_file_that_a_line_above_may_remove_counts_as_missing(defined):
-    namespace = defined("pd.DataFrame().to_csv('log.csv', mode='a', header=not os.path.exists('log.csv'))")
+    namespace = defined("if not os.path.exists('log.csv'):\n pd.DataFrame().to_csv('log.csv')")
     Path("log.csv").touch()
     expected = {
         "os.remove('log.csv')": False,
@@ -158,23 +159,6 @@ def test_a_file_that_a_line_above_may_remove_counts_as_missing(defined):
     }
 
     assert {line: is_fan_out(f"{line}\n{APPENDS}", namespace) for line in expected} == expected
-
-
-def test_items_append_to_a_table_of_results_in_order_and_to_a_log_in_parallel(defined):
-    for path, way in {
-        "scores.csv": "whole",
-        "results.txt": "whole",
-        "price_history.csv": "whole",
-        "log_returns.csv": "whole",
-        "log_2024-01.txt": "fan-out",
-        "catalog.jsonl": "whole",
-        "train_log.csv": "fan-out",
-        "a.log": "fan-out",
-    }.items():
-        Path(path).touch()
-        namespace = defined(f"pd.DataFrame().to_csv({path!r}, mode='a', header=not os.path.exists({path!r}))")
-
-        assert verdict_of(APPENDS, namespace).way == way, path
 
 
 def test_items_that_the_cell_makes_have_their_own_paths_only_if_their_code_shows_it(defined):
@@ -228,7 +212,7 @@ def test_a_guess_does_not_refuse_a_loop_with_options(defined):
     }.items():
         verdict = verdict_of(text.format(line), namespace)
 
-        assert (verdict.way, verdict.warning.split("`")[1:2]) == ("stages", named), line
+        assert (verdict.way, verdict.note.split("`")[1:2]) == ("stages", named), line
     assert verdict_of(text.format("work(k)"), namespace).why_whole == "it changes a setting"
 
 

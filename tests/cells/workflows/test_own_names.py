@@ -1,4 +1,4 @@
-"""An option takes precedence over a function of its name. A warning says so if the user has written that function."""
+"""An option is refused if the user has written a function of its name, because the line can mean both."""
 
 import functools
 import random
@@ -24,13 +24,11 @@ def parsed(line, **names):
     return workflow, [str(each.message) for each in caught]
 
 
-@pytest.mark.parametrize(("name", "field"), [("limit", "limit"), ("timeout", "timeout_s"), ("retry", "retries")])
-def test_the_option_wins_and_a_warning_names_the_function(name, field):
+@pytest.mark.parametrize("name", ["limit", "timeout", "retry"])
+def test_an_option_that_may_mean_a_function_is_refused(name):
     for left in ("defaults()", "base", "base.copy()", "{**base}", 'base.copy() @ "gpu"', "defaults() | seed(1)"):
-        workflow, (message,) = parsed(f"{left} | {name}(10)", **{name: own})
-
-        assert getattr(workflow.step("query"), field) == 10, left
-        assert f"line 2: | {name}(10) is the option, and not your function {name!r}" in message
+        with pytest.raises(NotationError, match=f"{name!r} is an option.*Rename"):
+            parsed(f"{left} | {name}(10)", **{name: own})
 
 
 def test_a_call_that_cannot_be_the_option_is_refused():

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab import LocalCluster, NotationError, parse_workflow
 from mpreg_lab.errors import RunFailedError
 from mpreg_lab.workflow.notation import parse, to_notation
 
@@ -138,10 +138,10 @@ def test_the_exported_text_gives_the_same_results(cluster, text):
     assert sorted(step.retries for step in again.steps) == sorted(step.retries for step in workflow.steps)
 
 
-def test_one_draw_for_all_items_of_a_result_is_not_silent():
+def test_one_draw_for_all_items_of_a_result_is_refused_if_only_the_cluster_has_their_function():
     for call in ("resample(data)", "rng.normal()", "table.sample(frac=1)"):
-        (doubt,) = parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]").doubts
-        assert doubt.startswith(f"line 2: {call} runs once, and all items get this value")
+        with pytest.raises(NotationError, match="would run once for all items"):
+            parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]")
     for call in ("resample(data, seed)", "resample(seeds)", "len(data)", "Model()", "np.zeros(3)"):
         assert not parse(f"seeds = make()\nmeans = [mean({call}) for seed in seeds]").doubts
     assert not parse("means = [mean(resample(data)) for seed in range(3)]").doubts

@@ -680,14 +680,15 @@ def test_a_function_that_an_attribute_holds_counts_only_if_it_is_called(notebook
 
 
 @pytest.mark.parametrize("assigns", [False, True])
-def test_a_line_with_options_is_named_if_it_does_not_follow_the_seed_of_the_notebook(notebook, assigns):
-    def doubts(option):
-        return parse(f"rows = load()\nx = np.random.rand() | {option}", notebook, assigns=assigns).doubts
+def test_the_only_line_that_draws_follows_the_seed_of_the_notebook_despite_its_options(notebook, assigns):
+    def seeded(option):
+        draft = parse(f"rows = load()\nx = np.random.rand() | {option}", notebook, assigns=assigns)
+        return bool(draft.translation()[1].flow.steps[-1].seeded)
 
-    assert not doubts("retries(2)")
+    assert not seeded("retries(2)")
     notebook["In"] = ["np.random.seed(3)"]
-    assert "line 2 may draw random numbers" in str(doubts("retries(2)"))
-    assert not doubts("seed(1)")
+    assert seeded("retries(2)")
+    assert not seeded("seed(1)")
 
 
 def test_a_cell_of_steps_only_writes_after_a_check_and_needs_no_warning(notebook):
@@ -728,8 +729,8 @@ def test_a_loop_that_is_too_long_for_a_fan_out_is_one_step(notebook, items, coun
     assert any(name.startswith("(for k in") for name in names) == (count == 100_000)
 
 
-@pytest.mark.parametrize(("helpers", "is_told"), [(99, False), (100, True)])
-def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_told):
+@pytest.mark.parametrize(("helpers", "is_incomplete"), [(99, False), (100, True)])
+def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_incomplete):
     text = "".join(f"def part_{number}(): return 1\n" for number in range(helpers))
     text += f"def whole(): return [{', '.join(f'part_{number}()' for number in range(helpers))}]\n"
     file = tmp_path / "many_parts.py"
@@ -737,9 +738,9 @@ def test_only_a_part_of_a_large_module_is_read(notebook, tmp_path, helpers, is_t
     module = {"__name__": "many_parts"}
     exec(compile(text, str(file), "exec"), module)
 
-    doubts = parse("parts = whole()\nx = sum(parts)", notebook | {"whole": module["whole"]}).doubts
+    draft = parse("parts = whole()\nx = sum(parts)", notebook | {"whole": module["whole"]})
 
-    assert ("line 1 calls more functions" in str(doubts)) == is_told
+    assert draft.translation()[1].flow.steps[0].effects.is_incomplete == is_incomplete
 
 
 SHELF = """
@@ -1128,14 +1129,6 @@ def test_the_options_of_a_fan_out_hold_for_each_item_below_a_seed_or_a_figure(cl
     run = cluster.run(script_of(f"{first}\nx = [trial(k) | on_error(None) for k in (1, 0)]", notebook).workflow)
 
     assert (run["x"], list(run.frame("x")["k"])) == ([1, None], [1, 0])
-
-
-def test_lines_that_do_not_follow_a_seed_because_of_their_options_are_named(notebook):
-    execute("def trial(): return random.random()", notebook)
-
-    doubts = parse("random.seed(0)\na = trial() | timeout(1)\nb = trial() | timeout(2) | seed(1)", notebook).doubts
-
-    assert [doubt[:30] for doubt in doubts] == ["line 2 may draw random numbers"]
 
 
 @pytest.mark.parametrize(

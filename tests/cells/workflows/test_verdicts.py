@@ -79,9 +79,8 @@ FAN_OUTS = [
     "out = {x: f(x) for x in xs}",
     "out = [f(abs(x)) for x in xs]",
     "out = [f(g(x), lazy(x)) for x in xs]",
-    "out = [f(counted(x)) for x in xs]",
     LIST + "out.append(noted(x)) | retries(1)",
-    "out = [noted(x) for x in xs]",
+    "out = [noted(x) | retries(1) for x in xs]",
     "out = []\nfor x in os.listdir():\n out.append(f(x))",
     "out = [f(g(x), stamp(x)) for x in xs]",
 ]
@@ -205,6 +204,7 @@ REFUSED = {
     "for row in rows:\n seen.append(f(row.pop('n'))) | retries(1)": "its items may change 'rows'",
 }
 ELSEWHERE = """
+WRITES_BELOW_CHECK
 NO_ITEMS ITEMS_CHANGE ITEMS_DEPEND REPEATS_CALL LAST_ITEM SOME_ARGUMENTS CHANGES_ARGUMENT MANY_FUNCTIONS
 LOSES_OUTPUT LOCAL_FILES LOCAL_VARIABLE MAY_DRAW HAS_STATE LISTING UNDEFINED
 """

@@ -20,13 +20,12 @@ def test_a_module_sees_the_change_of_its_dict(notebook):
     assert notebook.shell.ev("outflow(2)") == notebook.shell.ev("2 * slow(1)")
 
 
-def test_without_assign_a_message_says_that_the_module_does_not_see_the_change(notebook):
+def test_without_assign_the_module_sees_the_change_too(notebook):
     notebook.begin(MODULE)
 
-    seen = notebook.run("%%mpreg_workflow --no-assign\nLIMITS['rate'] = slow(1)\nr = outflow(2)")
+    notebook.run("%%mpreg_workflow --no-assign -o run\nLIMITS['rate'] = slow(1)\nr = outflow(2)")
 
-    assert "line 2 changes a copy of 'LIMITS', so the module tests.oracle.reservoir" in seen.printed + seen.said
-    assert notebook.shell.user_ns["LIMITS"] == {"rate": 1.0}
+    assert notebook.shell.ev("run['r']") == notebook.shell.ev("2 * slow(1)")
 
 
 def test_a_function_of_a_step_reads_the_variables_of_the_notebook(notebook):

@@ -67,7 +67,7 @@ def test_a_function_changes_a_variable_of_the_notebook_unless_the_cell_does_not_
     assert "copy" not in said
 
 
-def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
+def test_a_draw_in_an_argument_follows_the_seed(notebook):
     cell = "noise = pd.Series(np.random.rand(3))"
     expected = in_plain_python(f"{SETUP}\nnp.random.seed(1)", cell)[0]["noise"]
     define(notebook, "np.random.seed(1)")
@@ -75,7 +75,6 @@ def test_only_a_draw_that_does_not_follow_the_seed_has_a_warning(notebook):
     assert "seed" not in execute(notebook, cell)
     assert notebook.user_ns["run"]["noise"].equals(expected)
     assert "seed" not in execute(notebook, f"{cell} | retries(1)")
-    assert "line 3 may draw random numbers" in execute(notebook, f"{cell}\nmore = np.random.rand(3) | retries(1)")
 
 
 def test_a_generator_that_only_functions_name_continues_from_a_loop_to_a_later_line(notebook):

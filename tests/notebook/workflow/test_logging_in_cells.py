@@ -34,13 +34,11 @@ def messages_of(notebook, cell, magic="%%mpreg_workflow --assign"):
 
 
 @pytest.mark.parametrize("line", ["logger.setLevel(logging.ERROR)\n", "logger.addHandler(logging.NullHandler())\n"])
-def test_a_setting_of_logging_is_named_if_it_overtakes_a_step(notebook, line):
+def test_a_setting_of_logging_does_not_overtake_a_step(notebook, line):
     notebook.begin(SET_UP + ADD_HANDLER)
 
     assert "logging" not in messages_of(notebook, line + WORK)
-    assert "line 3 changes logging before the run, so the change also applies to line 2" in messages_of(
-        notebook, WORK + line
-    )
+    assert "line 3 changes a setting" in messages_of(notebook, WORK + line)
 
 
 @pytest.mark.parametrize("ending", ["", "logger.removeHandler(handler)\n"])

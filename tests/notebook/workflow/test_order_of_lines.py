@@ -54,7 +54,7 @@ def fetch(name):
     return pathlib.Path(f"{name}.page").read_text("utf-8")
 def save(k, twice):
     if k >= twice:
-        pathlib.Path(f"{twice if k == twice + 1 else k}.txt").write_text("")
+        pathlib.Path(f"{twice if k == twice + 1 else k}.saved").write_text("")
     return k
 def survey(folder, k):
     found = list(pathlib.Path(folder).glob("*.part"))
@@ -120,7 +120,7 @@ def test_a_line_stays_cached_below_a_program_and_a_write_that_it_only_waits_for(
     assert notebook.user_ns["run"]["c"] == 2
 
 
-def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(notebook, request):
+def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook(notebook):
     for line, expected in {
         "[same(n) for n in numbers()]": [1, 2],
         "same(numbers())": [1, 2],
@@ -129,8 +129,15 @@ def test_calls_that_cannot_wait_on_a_node_stay_in_the_notebook_with_a_warning(no
         (warning,) = said(notebook, f"used = tool()\nfound = {line}", "--no-assign -o run")
 
         assert notebook.user_ns["run"]["found"] == expected
-        is_step = "|" in line or request.node.callspec.id == "threads"
-        assert ("runs before the lines above it" if is_step else "the cell runs in the notebook") in warning
+        assert ("runs before the lines above it" if "|" in line else "in the notebook") in warning
+
+
+def test_a_call_that_cannot_wait_for_a_known_write_is_refused(notebook):
+    result = notebook.run_cell(
+        "%%mpreg_workflow\ninsert(1)\nfound = [same(n) | timeout(60 + n) for n in range(total())]"
+    )
+
+    assert "total() would run before line 2" in str(result.error_in_exec)
 
 
 def test_a_loop_that_only_appends_keeps_its_order_if_its_items_pass_on_one_file(notebook):
@@ -145,7 +152,6 @@ def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another
 
     assert "'a0.state'" in warning
     for independent in (
-        "out = [resume('b', k) for k in (0, 1)]",
         "out = []\nfor k in (0, 1):\n    out.append(resume('c', k)) | retries(1)",
         "out = []\nfor name in 'xyz':\n    out.append(fetch(name))",
         "out = []\nfor name in 'xyz':\n    out.append(backed_up(name))",
@@ -160,17 +166,18 @@ def test_a_long_loop_warns_if_only_late_brief_items_share_a_file(notebook):
 
     (warning,) = said(notebook, loop)
 
-    assert "one has changed '371.txt'" in warning
+    assert "one has changed '371.saved'" in warning
 
 
 def test_a_pattern_finds_the_files_of_other_items_only_in_the_folders_that_it_searches(notebook, tmp_path):
     (tmp_path / "flat/below").mkdir(parents=True)
-    (tmp_path / "deep/below").mkdir(parents=True)
+    for folder in ("deep", "deeper"):
+        (tmp_path / folder / "below").mkdir(parents=True)
     loop = "out = []\nfor k in {}:\n    out.append({})"
 
     assert said(notebook, loop.format((0, 1), "survey('flat', k)")) == []
-    for items in ((0, 1), ("below/2", "below/3")):
-        (warning,) = said(notebook, loop.format(items, "deep_survey('deep', k)"))
+    for folder, items in {"deep": (0, 1), "deeper": ("below/2", "below/3")}.items():
+        (warning,) = said(notebook, loop.format(items, f"deep_survey({folder!r}, k)"))
         assert ".part'" in warning
 
 

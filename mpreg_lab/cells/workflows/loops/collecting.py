@@ -27,7 +27,7 @@ def flow_with_fan_outs(
     kept: dict[ast.For, Reason] = {}
     listed: set[ast.For] = set()
     watched: set[ast.For] = set()
-    doubts: list[str] = []
+    advice: list[Advice] = []
     while True:
         statements = _with_fan_outs(written, namespace, kept, listed, watched, assigns=rules.assigns)
         flow = linked_flow(statements, namespace, replace(rules, on_nodes=set()))
@@ -45,12 +45,12 @@ def flow_with_fan_outs(
                 continue
             kept[loop] = reason
             if reason.cause is Cause.LAST_ITEM:
-                doubts.append(Advice(f"line {loop.lineno}: the loop is one step, because {reason.text}"))
+                advice.append(Advice(f"line {loop.lineno}: the loop is one step, because {reason.text}"))
             elif not statement.is_here and (words := why_loop_stays(statement, Groups(flow).of(statement))):
-                doubts.append(Advice(f"line {loop.lineno}: the items {words}, so they are one step"))
+                advice.append(Advice(f"line {loop.lineno}: the items {words}, so they are one step"))
         if decided == (len(kept), len(listed)):
             _refuse_options_of_loops(source, statements, kept)
-            flow.doubts += doubts
+            flow.remarks += advice
             return flow
 
 

@@ -101,7 +101,6 @@ class Division:
         is_slow, may_be_slow, reads_files: See `Facts`. They concern the code that runs ahead.
         lists_files: Whether its items depend on files.
         rest_has_work: Whether slow calls may remain in the rest.
-        warning: Names a stage that its options let write before a check of the rest. Empty: there is none.
     """
 
     listing: list[Piece] = field(default_factory=list)
@@ -114,7 +113,6 @@ class Division:
     reads_files: bool = False
     lists_files: bool = False
     rest_has_work: bool = False
-    warning: str = ""
 
     @property
     def variables(self) -> tuple[str, ...]:
@@ -366,11 +364,7 @@ class Divider:
         unused = [each for each in self._raising if each not in stage.needs]
         stage.follows = [*stage.follows, *dict.fromkeys(unused)]
         if self._rest_check:
-            self._division.warning = (
-                f"line {stage.statements[0].lineno} has options, so it writes even if the check in line "
-                f"{self._rest_check} fails. The result may differ from that of plain Python. Move the check into "
-                "a function, or remove the options"
-            )
+            raise StaysWhole(Reason(Cause.WRITES_BELOW_CHECK, self._rest_check))
 
     def _add(self, piece: Piece, facts: Facts, outputs: Collection[str], reads: set[str] | None = None) -> None:
         piece.reads = facts.reads if reads is None else reads

@@ -15,7 +15,6 @@ from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in
 from mpreg_lab.cells.reading.survey import FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.trees import Comprehension, as_loops, at, copied_tree, load, target_of
 from mpreg_lab.cells.workflows.flow import Flow, Statement
-from mpreg_lab.cells.workflows.join_reasons import carried_file
 from mpreg_lab.cells.workflows.rewriting import call_place, has_work, without_bar
 from mpreg_lab.cells.workflows.syntax import Line
 from mpreg_lab.libraries import conventions
@@ -53,7 +52,7 @@ class Verdict:
     Attributes:
         step: The name of its line of the notation. Empty: it cannot have stages.
         reason: Why a loop of it stays whole. None: none does.
-        warning: How its stages may differ from the loop, which has them because of its options. Empty: they do not.
+        note: What its options let run apart, although a line may need the order. Empty: nothing.
         follows_effects: Whether a statement above it may write files or has other side effects.
         calls_own: Whether its value is a call of a function of the user.
     """
@@ -63,7 +62,7 @@ class Verdict:
     step: str = ""
     loops: list[Loop] = field(default_factory=list)
     reason: Reason | None = None
-    warning: str = ""
+    note: str = ""
     follows_effects: bool = False
     calls_own: bool = False
 
@@ -143,8 +142,7 @@ def _differs_from(loop: ast.For, statement: Statement) -> bool:
         return bool(statement.changed or effects.called or effects.acts or effects.accesses)
     if isinstance(statement.node, ast.If):  # It appends to a list, which the items may know by another name.
         return statement.is_here or len(statement.changed) > 1
-    # Unlike stages, the items may write files, as in `out.append(download(url))`, unless they all use the same one.
-    if carried_file(statement) or statement.changed_globals or statement.joined:
+    if statement.changed_globals or statement.joined:
         return True
     is_seen = not statement.late.isdisjoint(names_in(loop) - effects.reads.keys())  # As `x` in `def f(): return x`.
     return is_seen or statement.is_here or statement.is_block
@@ -248,7 +246,7 @@ class _Finder:
         facts = self._surveyor.peek(loop)
         self._check(statement, facts, has_options=bool(options))
         if options:
-            verdict.warning = self._guess_beside_options(statement, loop, facts)
+            verdict.note = self._guess_beside_options(statement, loop, facts)
         for node in ast.walk(loop):
             if type(node) in _JUMPS:
                 raise StaysWhole(Reason(Cause.JUMPS, _JUMPS[type(node)]))
@@ -261,7 +259,6 @@ class _Finder:
             division = Divider(
                 self._surveyor, varying, options, may_write=bool(options) or _only_extracts(facts)
             ).divide(loop)
-        verdict.warning = verdict.warning or division.warning
         return Loop(written, loop, division, facts.logs)
 
     def _of_comprehension(self, verdict: Verdict, written: ast.expr, consumer: ast.Call | None) -> Loop:
@@ -338,7 +335,7 @@ class _Finder:
             raise StaysWhole(Reason(Cause.OPTIONS_OF_STEP))
 
     def _guess_beside_options(self, statement: Statement, loop: ast.For, facts: Facts) -> str:
-        """Return a warning if a line without options may change a setting or a file. Empty: none does.
+        """Return a note if a line without options may change a setting or a file. Empty: none does.
 
         Raises:
             StaysWhole: If a line is known to change a setting, which the stages would miss.
