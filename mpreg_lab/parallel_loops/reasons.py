@@ -38,6 +38,7 @@ class Cause(Enum):
     CLUSTER = auto()
     COSTLY = auto()
     MEMORY = auto()
+    OVERWRITES = auto()
     RESULT = auto()
 
 
@@ -62,7 +63,7 @@ class Conflict(NamedTuple):
 
     Attributes:
         is_too_late: Why running it again would not give Python's result either. Empty: it would.
-        affects_earlier: Whether an iteration that has had its turn may be wrong, even if this one runs again.
+        affects_earlier: Whether the iterations that have been replayed may be wrong too.
     """
 
     reason: Reason

@@ -44,8 +44,9 @@ from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration
 from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
 from mpreg_lab.parallel_loops.runtime.replaying.replay import Player
 from mpreg_lab.parallel_loops.runtime.replaying.returned import Returned, iterations_of
-from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads, short
+from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads
 from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
+from mpreg_lab.parallel_loops.worker.claims import short
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.trace import Event
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
@@ -107,7 +108,7 @@ class Offer:
         loop = at(node, ast.For(target_of(sorted(self.inputs) or ["mpreg_item"]), ast.Tuple([], ast.Load()), body, []))
         context = LoopContext(self._scope, seeded=followed_seeds(self._options, self._variables))
         prepared = Prepared(
-            [ast.fix_missing_locations(loop)], context, self._options._replace(always=True, keeps_effects=False), origin
+            [ast.fix_missing_locations(loop)], context, self._options._replace(always=True), origin, is_one_call=True
         )
         if [each.part for each in prepared.division.lines] != [LoopPart.WORK]:
             raise StaysError(Reason(0, "has a part that needs the notebook"))

@@ -25,6 +25,18 @@ def overtaken_lines(division: DividedLoop) -> dict[ast.stmt, bool]:
     return {line.node: _can_reach_work(line, division) for line in ordered}
 
 
+def passes_guarded_line(division: DividedLoop) -> bool:
+    """Whether calls of the work lie below a line in the notebook whose exception a `try` of the loop can catch."""
+    lines = list(lines_in(division.lines))
+    guarded = [position for position, line in enumerate(lines) if line.may_raise and line.is_guarded]
+    if not guarded:
+        return False
+    loops = [line for line in lines if isinstance(line.node, ast.For | ast.While) and line.catches_own_errors]
+    below = [*lines[guarded[0] + 1 :], *lines_in(loops)]  # The last line of a loop comes before its first one too.
+    parts = [part for line in below for part in ([line.node] if line.part is LoopPart.WORK else line.hoisted)]
+    return any(division.variables.reader.cost_of(part) > Cost.NONE for part in parts)
+
+
 def _has_work(line: Line) -> bool:
     return bool(line.hoisted) or (line.part is LoopPart.WORK and bool(line.accesses.reads))
 

@@ -467,6 +467,10 @@ class LoopExecution:
         if error is None and parallel_run.reason is not None:
             self._nest.has_used_nodes = False
             self.stay(parallel_run.reason)
+        if parallel_run.has_withdrawn:
+            self.collected = None
+        if parallel_run.late_error is not None:
+            raise parallel_run.late_error
 
     def close(self, error: BaseException | None) -> None:
         """End the loop."""
@@ -483,7 +487,7 @@ class LoopExecution:
         if self._missing and self._private is None and (missing := sorted({*self._missing} - self._variables.keys())):
             text = f"{', '.join(map(repr, missing))} stayed on a node, and the notebook has no value for it"
             if error is None:
-                messages.warn(self._origin.line, f"{text}, because it cannot be sent")
+                messages.say(self._origin.line, f"{text}, because it cannot be sent")
             else:
                 from mpreg_lab.values.packing.error_pickling import add_note
 

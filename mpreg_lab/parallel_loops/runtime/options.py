@@ -27,7 +27,7 @@ class CellOptions(NamedTuple):
     Attributes:
         is_for_other_loop: Whether these are the options for a loop in a function, and the cell has a loop of its own.
         is_of_workflow: Whether they are those of a workflow cell, which has not asked for any one loop to be parallel.
-        keeps_effects: Whether a loop stays in order if that of its writes would show.
+        keeps_effects: Whether a loop also stays in order if it sends to a service, or pauses between its requests.
     """
 
     jobs: int | None = None
@@ -61,6 +61,11 @@ class CellOptions(NamedTuple):
     def flags(self) -> list[str]:
         """Those of both kinds."""
         return self.for_each_item + self.for_whole_loop
+
+    @property
+    def declares_independence(self) -> bool:
+        """Whether the user has said that the iterations can run in any order."""
+        return self.independent or self.threads
 
     @property
     def overrides_seeds(self) -> bool:

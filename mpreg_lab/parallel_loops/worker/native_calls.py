@@ -17,21 +17,27 @@ from typing import Any
 
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.tracking import hooks
-from mpreg_lab.engine.tracking.observer import Observer, version_of
+from mpreg_lab.engine.tracking.observer import version_of
 from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.replacements import Replacement
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
+from .claims import is_file_name
+from .journal import Use
+from .removals import GuardingObserver
+
 _MAY_TAKE_PATH = re.compile("(?<!th)read|write|load|save|dump|open|export|(?<!pro)file", re.I)
 """To replace all functions of a library would slow down its arithmetic, and hide it from compilers."""
+_WRITES = re.compile("write|save|dump|export", re.I)
+_WRITING_MODE = re.compile(r"[wa][bt+]*|r[bt]?\+[bt]?")
 _PATH = re.compile(r"[^\n\0]{1,1000}")
-_current: ContextVar[Observer | None] = ContextVar("mpreg_ledger_of_native_calls", default=None)
+_current: ContextVar[GuardingObserver | None] = ContextVar("mpreg_ledger_of_native_calls", default=None)
 
 
 @contextmanager
-def reporting_paths(check: ChangeCheck, ledger: Observer) -> Iterator[None]:
+def reporting_paths(check: ChangeCheck, ledger: GuardingObserver) -> Iterator[None]:
     """In this context, replace the functions of unobserved libraries that the user's code calls through a module."""
     with ExitStack() as stack:
         stack.callback(_current.reset, _current.set(ledger))
@@ -71,8 +77,11 @@ class _Stamping(Replacement):
             return self._original(*args, **kwargs)
         texts = [os.fsdecode(each) for each in (*args, *kwargs.values()) if isinstance(each, str | os.PathLike)]
         stamps = {text: version_of(text) for text in texts if _PATH.fullmatch(text)}
+        writes = _WRITES.search(self._name) or any(map(_WRITING_MODE.fullmatch, stamps))
         with hooks.unreported(sys._getframe(1)):
-            for path in stamps:
+            for path, stamp in stamps.items():
+                if writes and (stamp is not None or is_file_name(path)):
+                    ledger.claim(path, Use.WRITES if is_file_name(path) and path == texts[0] else Use.NAMES)
                 ledger.name(path)
         try:
             return self._original(*args, **kwargs)

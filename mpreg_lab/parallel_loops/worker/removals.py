@@ -1,18 +1,22 @@
-"""Keeps the work from deleting or moving files ahead of its turn. An earlier iteration may yet fail.
+"""Keeps the work from destroying files ahead of its turn. An earlier iteration may yet fail.
+
+Before the work overwrites a file, the journal keeps the old content: see `claims.py`.
 
 The work may remove what its iteration has made. Any other call of `os.remove`, `shutil.move` and the like is put off:
 it becomes an entry of the trace, and the notebook makes the call at its place. An iteration that could notice that,
 because it uses the path again, is ended, and the notebook runs it. So is one that bypasses the replaced functions: its
-audit event comes before the effect. One that may have used a database must not run twice, so it makes its calls itself.
+audit event comes before the effect. One that has made a request or run a program must not run twice, so it makes its
+calls itself, and the journal keeps the files.
 """
 
 
 # Paths are texts, as in `engine/tracking`.
-# ruff: noqa: PTH107, PTH109, PTH112, PTH114, PTH118, PTH119, PTH120, PTH208
+# ruff: noqa: PTH107, PTH112, PTH114, PTH117, PTH118, PTH119, PTH120, PTH207, PTH208
 
 from __future__ import annotations
 
 import functools
+import glob
 import inspect
 import os
 import re
@@ -32,6 +36,8 @@ from mpreg_lab.engine.tracking.watch import observing
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.replacements import Replacement
 
+from .claims import Claims, has_new_file, is_file_name, is_input, short
+from .journal import Use
 from .trace import Event, Recorder
 
 _PATHS = {
@@ -55,16 +61,22 @@ class _PutOff(NamedTuple):
 class GuardingObserver(Observer):
     """Notes what the iterations of a batch do outside of the process, and prevents what they must not do yet.
 
+    Args:
+        claims: None: no change of a file could be undone, as under a debugger.
+
     Attributes:
         refused: Why the notebook must run the current iteration, such as "removes 'a.txt'". Empty: it need not.
-        must_finish: Tells whether the current iteration may have done what the notebook must not repeat.
+        kind_of_refusal: See `Refusal`.
+        may_have_used_driver: Tells whether the current iteration may have made a request in native code.
     """
 
-    def __init__(self, recorder: Recorder) -> None:
+    def __init__(self, recorder: Recorder, claims: Claims | None = None) -> None:
         super().__init__()
         self._recorder = recorder
+        self._claims = claims
         self.refused = ""
-        self.must_finish: Callable[[], bool] = bool
+        self.kind_of_refusal = "refused"
+        self.may_have_used_driver: Callable[[], bool] = bool
         self._made: dict[str, int] = {}
         """The paths that did not exist before the iteration, each with `Recorder.handovers` at that time."""
         self._overwritten: set[str] = set()
@@ -81,6 +93,9 @@ class GuardingObserver(Observer):
         finally:
             _patches.release(self)
             _current.reset(token)
+            if self._claims is not None:
+                with hooks.unreported(None):
+                    self._claims.close()
 
     def take(self) -> Effects | None:
         for name, put_off in self._put_off.items():
@@ -91,11 +106,34 @@ class GuardingObserver(Observer):
         self._put_off.clear()
         self._made.clear()
         self._overwritten.clear()
+        if self._claims is not None:
+            self._claims.next_iteration()
         return super().take()
+
+    def _must_finish(self) -> bool:
+        """Whether the current iteration may have done what the notebook must not repeat."""
+        return bool(self._reached) or self.may_have_used_driver()
+
+    def claim(self, path: str, use: Use, *, own: bool = True, is_input: bool = False) -> None:
+        """Let the journal prepare for a change of a file. End the iteration if it must not make that change."""
+        name = super()._path(path, own=own)
+        if not name or self._claims is None:
+            return
+        refusal = self._claims.ask(name, use, len(self._recorder.trace), is_input=is_input)
+        if refusal is not None:
+            self.kind_of_refusal = self.kind_of_refusal if self.refused else refusal.kind
+            self.end_iteration(refusal.text)
+
+    def _claim_all(self, path: str, use: Use = Use.WRITES) -> None:
+        """Claim a file, or those below a folder."""
+        self.claim(path, use)
+        for folder, _, names in () if os.path.islink(path) else os.walk(path):
+            for name in names:
+                self.claim(os.path.join(folder, name), use)
 
     def refuse(self, reason: str) -> None:
         """End the iteration because of a removal. If it must finish here, make the calls that were put off instead."""
-        if not self.must_finish():
+        if not self._must_finish():
             self.end_iteration(reason)
         keep_out_of_cache("it removes or moves a file")
         positions = sorted({each.position for each in self._put_off.values()})
@@ -104,6 +142,8 @@ class GuardingObserver(Observer):
         for position in positions:
             function, names, options = trace[position][1]
             trace[position] = Event.STDOUT.value, ""  # The recorder knows other entries by their positions.
+            for name in names:
+                self._claim_all(name)
             super().remove(names[0], own=True)
             resolve_name(function)(*names, **options)  # Inside a report, it is not put off.
 
@@ -151,15 +191,29 @@ class GuardingObserver(Observer):
     def remove(self, path: str, *, own: bool = False) -> None:
         name = self._path(path, own=own)
         if name and os.path.lexists(name) and self._made_at(name) is None:
-            self.refuse(f"removes or moves {_short(name)}, which must wait for the earlier iterations")
+            self.refuse(f"removes or moves {short(name)}, which must wait for the earlier iterations")
+            self._claim_all(name)
         if name and version_of(name) is not None:
             self._changed.setdefault(name, Effect.REPLACED)  # A repetition would make and remove it again.
 
     def change(self, path: str, effect: Effect = Effect.REPLACED, *, own: bool = False) -> None:
+        if effect in (Effect.REPLACED, Effect.APPENDED):
+            self.claim(path, Use.WRITES if effect is Effect.REPLACED else Use.APPENDS, own=own)
         if self._put_off and effect is Effect.REPLACED:
             self._remove_for_overwriting(self._absolute(path))
         self._note_if_new(path, own=own)
         super().change(path, effect, own=own)
+
+    def write_all(self, path: str, *, own: bool = False) -> None:
+        self._claim_all(path)
+        super().write_all(path, own=own)
+
+    def write_unseen(self, path: str) -> None:
+        claims, self._claims = self._claims, None  # It has happened, so the file no longer has its old content.
+        try:
+            super().write_unseen(path)
+        finally:
+            self._claims = claims
 
     def connect(self, path: str) -> None:
         self._note_if_new(path, own=True)
@@ -169,6 +223,13 @@ class GuardingObserver(Observer):
         for word in re.split(r"[\s;&|()`]+", " ".join(words)):  # A shell needs no space between commands.
             if os.path.basename(word) in _PROGRAMS:
                 self.refuse(f"runs {word}, which must wait for the earlier iterations")
+                for path in [path for each in words[1:] for path in glob.glob(each)]:
+                    self._claim_all(path, Use.NAMES)
+        has_output = has_new_file(words)
+        for word in words:
+            is_program = os.path.isabs(word) and os.access(word, os.X_OK)
+            if not is_program and (os.path.isfile(word) or is_file_name(word)):  # noqa: PTH113
+                self.claim(word, Use.NAMES, is_input=is_input(word, has_output=has_output))
         super().run_program(words)
 
     def name(self, text: str, *, own: bool = True, is_argument: bool = False) -> None:
@@ -233,12 +294,8 @@ def _target_of(source: Any, target: Any) -> Any:
     return os.path.join(target, os.path.basename(os.path.normpath(source))) if os.path.isdir(target) else target
 
 
-def _short(name: str) -> str:
-    return repr(name.removeprefix(os.getcwd() + os.sep))
-
-
 def _uses_again(name: str) -> str:
-    return f"removes or moves {_short(name)}, and then uses that path"
+    return f"removes or moves {short(name)}, and then uses that path"
 
 
 class _PuttingOff(Replacement):

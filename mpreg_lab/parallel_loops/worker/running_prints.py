@@ -11,6 +11,7 @@ from mpreg_lab import runtime
 from mpreg_lab.workflow.steps.output_codec import Print, RunningPrints, encode
 from mpreg_lab.workflow.steps.text import whole
 
+from .checkpoints import Checkpoints
 from .trace import Event, Recorder, Trace
 
 _MOST_CHARACTERS = 1 << 20
@@ -25,12 +26,14 @@ class PrintReporter:
 
     Args:
         ended: Receives the traces of the iterations that have ended.
+        checkpoints: An ended iteration is only reported once it is saved. None: the batch has one iteration.
 
     Attributes:
         mark: The latest report, as a part of the output of a step. Empty: there is none.
     """
 
-    def __init__(self, recorder: Recorder, ended: Sequence[Trace]) -> None:
+    def __init__(self, recorder: Recorder, ended: Sequence[Trace], checkpoints: Checkpoints | None = None) -> None:
+        self._checkpoints = checkpoints
         self._recorder = recorder
         self._ended = ended
         self.mark = ""
@@ -50,10 +53,17 @@ class PrintReporter:
             return False
         self._length = len(running)
         traces = list(self._ended)
+        ended = len(traces)
         if not any(trace is running for trace in traces):
             traces.append(running)
         prints = tuple(_prints_in(traces))
-        if len(prints) == self._count:
+        if prints and self._checkpoints is not None and (saved := self._checkpoints.saved) < ended:
+            self._checkpoints.request(ended)
+            if any(saved <= each.iteration < ended for each in prints):
+                self._length = -1  # It tries again.
+                self._due_s = runtime.monotonic() + _PER_PRINT * len(prints) / _CHARACTERS_PER_S
+                prints = tuple([each for each in prints if each.iteration < saved])
+        if len(prints) <= self._count:
             return False
         self._count = len(prints)
         self.mark = encode(RunningPrints(prints))

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout
 from dataclasses import dataclass
+from functools import partial
 from types import CodeType, FunctionType
 from typing import Any, NamedTuple
 
@@ -20,7 +21,7 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.library_follower import in_earlier_plan
 from mpreg_lab.engine.settings.library_values import Assigned
 from mpreg_lab.engine.settings.process_marks import ProcessMarks
-from mpreg_lab.engine.tracking.hooks import current_ledgers
+from mpreg_lab.engine.tracking.hooks import current_ledgers, unreported
 from mpreg_lab.engine.tracking.services import Reach, ServiceWatch, reach_of
 from mpreg_lab.values.comparing.object_parts import Path, part_at
 from mpreg_lab.values.comparing.parts import Parts
@@ -33,7 +34,10 @@ from mpreg_lab.view.formats.values import item_text
 from mpreg_lab.workflow.steps.blocks import with_globals
 from mpreg_lab.workflow.steps.masking import Mask
 
+from .checkpoints import Checkpoints
+from .claims import Claims
 from .handlers import MOST_EVENTS, handled_errors, has_handler
+from .journal import Use
 from .late_state import LateState
 from .loaded import LoadedWork, running
 from .native_calls import reporting_paths
@@ -95,6 +99,9 @@ class Hints(NamedTuple):
         has_timeout: Whether a batch can be cancelled although the notebook needs it.
         is_independent: Whether the cell has `--independent`.
         only_reads, may_query: For a call ahead of its line. See `ReadingObserver`.
+        journal: The folder of the run's `Journal`. Empty: it has none.
+        first: The number of its first iteration in the loop.
+        shared_uses: See `Claims`.
     """
 
     is_last: bool = False
@@ -104,6 +111,9 @@ class Hints(NamedTuple):
     is_independent: bool = False
     only_reads: bool = False
     may_query: bool = False
+    journal: str = ""
+    first: int = 0
+    shared_uses: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -228,11 +238,17 @@ class _Running:
         services = ServiceWatch(max(self._loaded.reach, self._reach_of_inputs))
         services.look()
         recorder, hints = self._recorder, batch.mpreg_hints
-        ledger = ReadingObserver(recorder, hints.may_query) if hints.only_reads else GuardingObserver(recorder)
-        ledger.must_finish = services.may_have_used_driver
+        claims = checkpoints = None
+        if hints.journal and current_output() is not None:  # Otherwise, a debugger has called the function.
+            with unreported(None):
+                claims = Claims(hints.journal, hints.first, list(map(Use, hints.shared_uses)))
+            if len(all_inputs) > 1:
+                checkpoints = Checkpoints(hints.journal, hints.first, partial(self._first_results, changes_of_inputs))
+        ledger = ReadingObserver(recorder, hints.may_query) if hints.only_reads else GuardingObserver(recorder, claims)
+        ledger.may_have_used_driver = services.may_have_used_driver
         error = None
         with (
-            self._recording(ledger, batch.mpreg_hints),
+            self._recording(ledger, hints, checkpoints),
             ledger.watching(),
             under_imported_names(self._own_namespaces()),
         ):
@@ -251,7 +267,7 @@ class _Running:
                 self._traces.append(trace)
                 self._optional = optional
                 if ledger.refused:
-                    self._changed.append((ledger.refused, "refused"))
+                    self._changed.append((ledger.refused, ledger.kind_of_refusal))
                     trace.clear()
                     optional.clear()
                     error = None
@@ -279,6 +295,21 @@ class _Running:
             if batch.mpreg_hints.is_last and not self._plan.private:  # The variable keeps it after the loop.
                 self._traces[-1].append((Event.OTHERS.value, {name: self._scope[name]}))
         return error
+
+    def _first_results(self, changes_of_inputs: Callable[[], list[str]], count: int) -> BatchResult | None:
+        """Return the result of the iterations that have ended, while another one runs. None: it may be wrong."""
+        check = self._loaded.check
+        if self._changed or self._recorder.changed or self._recorder.has_figures or changes_of_inputs():
+            return None
+        if check is not None and self._process is not None and (check.changes() or self._process.changes(check.names)):
+            return None
+        packer = self._packer()
+        traces, _ = _tried([trace.copy() for trace in self._traces[:count]], packer)
+        if traces is None or packer.bound:
+            return None
+        times_s = self._times_s[:count]
+        changed = list(self._seeds.changes()) if check is not None else []
+        return BatchResult(traces, changed, self._effects[:count], False, None, sum(times_s), 0.0, times_s=times_s)
 
     def _has_too_much(self) -> bool:
         """Whether the batch must end early. Its length was chosen for the size of earlier results."""
@@ -348,10 +379,12 @@ class _Running:
         return None
 
     @contextmanager
-    def _recording(self, ledger: GuardingObserver, hints: Hints) -> Iterator[None]:
+    def _recording(self, ledger: GuardingObserver, hints: Hints, checkpoints: Checkpoints | None) -> Iterator[None]:
         printed = current_output()
         with ExitStack() as stack:
             stack.enter_context(self._seeds.watching())
+            if checkpoints is not None:
+                stack.callback(checkpoints.close)
             if self._loaded.check is not None and self._loaded.late_state is not None:
                 stack.enter_context(self._loaded.late_state.watching())
                 stack.enter_context(reporting_paths(self._loaded.check, ledger))
@@ -361,7 +394,7 @@ class _Running:
                 printed.recorder = self._recorder
                 printed.step_log.is_ahead = not hints.has_timeout
                 stack.callback(setattr, printed, "recorder", None)
-                printed.reporter = PrintReporter(self._recorder, self._traces)
+                printed.reporter = PrintReporter(self._recorder, self._traces, checkpoints)
                 stack.callback(setattr, printed, "reporter", None)
             yield
 

@@ -151,12 +151,13 @@ def test_a_returned_view_sees_a_later_change_of_its_array(notebook, magic):
 
 
 @under_both
-def test_a_view_that_cannot_be_made_again_has_the_right_data_and_one_message(notebook, magic):
+def test_a_view_that_cannot_be_made_again_is_made_in_the_notebook_or_named(notebook, magic):
     for item in ("np.ones((4, 2))[:, 0]", "np.ma.array([1.0, 1.0, 2.0])", "np.array([1, 1, None])"):
         seen, answer = after(notebook, magic, picking("", item, "item[:2]"), EACH, "[part.tolist() for part in found]")
 
         assert answer == [[1, 1]] * 3
-        assert (seen.printed + seen.said).count("may be a view of 'item") == 1, item
+        assert (seen.printed + seen.said).count("a view of 'item") == 1, item
+        assert magic != PARALLEL or notebook.shell.ev("all(map(np.shares_memory, found, items))"), item
 
 
 @under_both

@@ -7,6 +7,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
 
+from mpreg_lab.errors import RunError
 from mpreg_lab.parallel_loops.runtime.replaying import returned
 
 MEETING = """
@@ -134,10 +135,10 @@ def test_a_generator_that_removes_its_files_is_not_read_ahead(notebook, service)
 
 
 @pytest.mark.parametrize(
-    ("first", "warns"),
+    ("first", "raises"),
     [("getattr(seen, 'append')(i)", True), ("assert not on_node()", False), ("unlink(names[0])", False)],
 )
-def test_a_return_to_the_notebook_repeats_no_request_of_a_running_iteration(notebook, service, first, warns):
+def test_a_return_to_the_notebook_repeats_no_request_of_a_running_iteration(notebook, service, first, raises):
     function = f"""
 seen = []
 def f(i):
@@ -152,9 +153,12 @@ def f(i):
 
     seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i in range(6)]")
 
+    assert max(service.asked.values()) == 1
+    if raises:
+        assert (type(seen.error), "'seen'" in str(seen.error), "found" in seen.variables) == (RunError, True, False)
+        seen = notebook.run("%%mpreg_parallel --always\nfound = [f(i) for i in range(6)]")
     assert notebook.shell.user_ns["found"] == [None, *[(200, None)] * 5]
-    assert service.asked == {f"/{i}": 1 for i in range(1, 6)}
-    assert ("in order" in seen.said, "may differ" in seen.said) == (True, warns), seen.said
+    assert raises or (len(service.asked), "in order" in seen.said) == (5, True)
 
 
 def test_a_failed_iteration_that_has_made_a_request_is_not_tried_again(notebook, service):
@@ -211,25 +215,31 @@ def test_a_long_iteration_is_not_tried_again(notebook, service, monkeypatch):
     assert "another process" in " ".join(seen.error.__notes__)
 
 
-def test_a_file_that_the_subprocesses_of_two_iterations_write_is_named(notebook, service):
-    for path in ("'model.bin'", "'model' + str(0)"):
+def test_a_file_that_the_subprocesses_of_two_iterations_write_gives_no_wrong_result(notebook, service):
+    for path, is_visible in (("'model.bin'", True), ("'model' + str(0)", False)):
         function = f"""
 def train(fold):
     path = {path}
-    subprocess.run([sys.executable, "-Sc", f"open({{path!r}}, 'w').write('{{fold}}')"], check=True)
+    subprocess.run([sys.executable, "-Sc", f"import sys; open(sys.argv[1], 'w').write('{{fold}}')", path], check=True)
     return Path(path).read_text()
 """
         notebook.begin(service.setup + function)
+        cell = "%%mpreg_parallel --always\nv = [train(fold) for fold in range(3)]"
 
-        seen = notebook.run("%%mpreg_parallel --always\nv = [train(fold) for fold in range(3)]")
+        seen = notebook.run(cell)
 
-        assert ("may differ" in seen.said, "'model" in seen.said) == (True, True), path
+        if not is_visible and seen.error is not None:
+            assert (type(seen.error), "'model" in str(seen.error), "v" in seen.variables) == (RunError, True, False)
+            notebook.run(cell)
+        assert notebook.shell.user_ns["v"] == ["0", "1", "2"], path
 
 
 def test_a_file_that_the_work_leaves_open_has_its_text(notebook):
     notebook.begin()
 
-    seen = notebook.run("%%mpreg_parallel --always\nfor i in range(3):\n  f = open(f'{i}', 'w')\n  f.write('text')")
+    cell = "for i in range(3):\n  f = open(f'{i}', 'w')\n  f.write('text')\nf.close()"
+
+    seen = notebook.run(f"%%mpreg_parallel --always\n{cell}")
 
     assert seen.files == dict.fromkeys("012", b"text")
 
@@ -258,19 +268,18 @@ def test_the_cache_sees_the_file_that_is_the_item(notebook, service):
     assert [path for path, count in service.asked.items() if count > 1] == ["/2.txt"]
 
 
-def test_an_iteration_is_not_repeated_on_an_input_that_a_later_one_has_overwritten(notebook, service):
+def test_an_iteration_gets_the_input_back_that_a_later_one_has_overwritten(notebook, service):
     function = """
 def shift(i):
+    while on_node() and not i and not os.path.isdir("done/1"):
+        time.sleep(0.01)
     Path(names[i]).write_text(Path(names[i + 1]).read_text() + "+")
     os.makedirs(f"done/{i}", exist_ok=True)
-    while not os.path.isdir("done/1"):
-        time.sleep(0.01)
 """
-    notebook.begin(service.setup + INBOX + function)
 
-    seen = notebook.run("%%mpreg_parallel --always\nfor i in range(2):\n  shift(i)")
+    seen = notebook.compare(service.setup + INBOX + function, "for i in range(2):\n  shift(i)")
 
-    assert ("may differ" in seen.said, "in order" in seen.said) == (True, False)
+    assert "'1.txt'" in seen.said
 
 
 def test_an_iteration_may_write_unseen_what_it_has_found_missing(notebook, service):
@@ -288,23 +297,23 @@ def convert(i):
 
 
 @pytest.mark.parametrize("first", ["pass", "ask(i)"], ids=["tried again", "not repeatable"])
-@pytest.mark.parametrize(("before", "emptied"), [("1", "count"), ("", "other")])
-def test_an_error_names_its_file_if_a_later_iteration_has_changed_it(notebook, service, before, emptied, first):
+def test_an_error_that_a_later_iteration_has_caused_is_not_raised(notebook, service, first):
     function = f"""
-Path("count").write_text({before!r})
-def work(i):
+Path("count").write_text("1")
+def work(i, name):
     {first}
     if i == 1:
-        Path({emptied!r}).write_text("")
-        return os.mkdir("done")
+        Path(name).write_text("")
+        return os.makedirs("done", exist_ok=True)
     while not os.path.isdir("done"):
         time.sleep(0.01)
-    return int(Path("count").read_text())
+    return int(Path(name).read_text())
 """
     notebook.begin(service.setup + function)
 
-    seen = notebook.run("%%mpreg_parallel --always\nout = [work(i) for i in range(2)]")
+    seen = notebook.run("%%mpreg_parallel --always\nout = [work(i, name) for i, name in enumerate(['count'] * 2)]")
 
-    assert isinstance(seen.error, ValueError)
-    named = [note.split(", which")[0] for note in seen.error.__notes__ if "has changed during the loop" in note]
-    assert named == (["This iteration has read 'count'"] if emptied == "count" else [])
+    if first == "pass":
+        assert (notebook.shell.user_ns["out"], seen.files) == ([1, None], {"count": b""})
+    else:
+        assert (type(seen.error), "'count'" in str(seen.error), seen.files) == (RunError, True, {"count": b"1"})

@@ -6,6 +6,7 @@ import textwrap
 
 import pytest
 
+from mpreg_lab.errors import RunError
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.reporting.messages import remedy_for
 
@@ -130,13 +131,13 @@ def test_work_does_not_overtake_a_line_that_it_depends_on(notebook, module):
         assert (seen.error, "warning" in seen.said) == (None, False), body
 
 
-def test_a_loop_that_cannot_take_back_its_work_does_not_claim_to_run_in_order(notebook, module):
+def test_a_loop_that_cannot_take_back_its_work_raises_and_keeps_no_result(notebook, module):
     notebook.begin(f"from {module(TANK)} import fill, flow\nout = []")
     body = "if i:\n    fill(len(out) + 1)\n    out.append(slow(flow()))"
 
     seen = notebook.run(f"%%mpreg_parallel --always\nfor i in range(3):\n  {body}")
 
-    assert ("may differ" in seen.said, "runs in order" in seen.said) == (True, False)
+    assert (type(seen.error), notebook.shell.user_ns["out"], "runs in order" in seen.said) == (RunError, [], False)
 
 
 # --- items and copies ---
@@ -212,15 +213,15 @@ def test_similar_loops_stay_parallel(notebook):
     for name, cell in IN_PARALLEL.items():
         seen = notebook.compare(WORLD, cell)
 
-        assert (seen.here, seen.said, seen.error) == ("reading" in cell, "", None), name
+        assert (seen.here, seen.said, seen.error) == ("reading" in cell or "except Exception" in cell, "", None), name
 
 
-def test_a_generator_that_changes_a_variable_only_later_gets_a_warning(notebook):
+def test_a_generator_that_changes_a_variable_only_later_is_an_error(notebook):
     notebook.begin(WORLD + "def late():\n  yield from range(3)\n  World.step(world)\n  yield 3")
 
     seen = notebook.run("%%mpreg_parallel --always\nfor day in late():\n  out.append(slow(world.time))")
 
-    assert ("may differ" in seen.said, "'world'" in seen.said) == (True, True)
+    assert (type(seen.error), "'world'" in str(seen.error), notebook.shell.user_ns["out"]) == (RunError, True, [0])
 
 
 def test_a_model_whose_fit_is_private_is_seen_to_change(notebook):

@@ -3,6 +3,7 @@
 import os
 import sys
 
+from mpreg_lab.errors import RunError
 from mpreg_lab.parallel_loops.worker.handlers import MOST_EVENTS
 
 DRAWS = "v = [slow(i) + draw() for i in range(4)]"
@@ -93,12 +94,12 @@ def test_a_generator_does_not_take_away_what_an_iteration_needs(notebook, monkey
         assert (seen.error, "may differ" in seen.said) == (None, False), body
 
 
-def test_a_removal_that_no_name_in_a_generator_shows_gets_a_warning(notebook):
+def test_a_removal_that_no_name_in_a_generator_shows_is_an_error(notebook):
     notebook.begin(STAGED.format("yield name; discard(name)"))
 
     seen = notebook.run(f"%%mpreg_parallel --always\n{LOOKS}")
 
-    assert ("may differ" in seen.said, "removes '0'" in seen.said) == (True, True)
+    assert (type(seen.error), "removes '0'" in str(seen.error), "v" in seen.variables) == (RunError, True, False)
 
 
 def test_a_generator_may_make_new_files(notebook):
@@ -126,12 +127,10 @@ def test_warnings_are_recorded_around_a_loop(notebook):
     assert notebook.shell.user_ns["log"] == ["0", "1", "2"]
 
 
-def test_iterations_that_move_one_temporary_file_get_a_warning(notebook):
-    notebook.begin("def f(i, name):\n  open(name, 'w').close()\n  os.replace(name, str(i))\n  return slow(i)")
+def test_iterations_that_move_one_temporary_file_run_in_order(notebook):
+    setup = "def f(i, name):\n  open(name, 'w').close()\n  os.replace(name, str(i))\n  return slow(i)"
 
-    seen = notebook.run("%%mpreg_parallel --always --jobs 1\nv = [f(i, name) for i, name in enumerate('ttt')]")
-
-    assert ("may differ" in seen.said, "'t'" in seen.said) == (True, True)
+    assert "'t'" in notebook.compare(setup, "v = [f(i, name) for i, name in enumerate('ttt')]").said
 
 
 def test_iterations_that_replace_one_file_with_their_own_run_in_order(notebook):
@@ -140,7 +139,7 @@ def test_iterations_that_replace_one_file_with_their_own_run_in_order(notebook):
     assert "may differ" not in notebook.compare(setup, "v = [f(i) for i in range(4)]").said
 
 
-def test_a_failure_says_that_later_iterations_may_have_changed_files(notebook):
+def test_a_failure_says_that_later_iterations_may_have_made_files(notebook):
     notebook.begin()
 
     seen = notebook.run("%%mpreg_parallel --always\nv = [slow(i) / i for i in range(4)]")
@@ -173,7 +172,7 @@ def test_a_shared_file_ends_with_the_text_of_the_last_iteration(notebook):
 
     seen = notebook.run("%%mpreg_parallel --always\nv = [f(i, name) for i, name in enumerate('tt')]")
 
-    assert (seen.files, "may differ" in seen.said) == ({"t": b"1"}, True)
+    assert (seen.files, seen.error) == ({"t": b"1"}, None)
 
 
 def test_a_failure_says_that_a_generator_has_run_ahead(notebook):

@@ -408,18 +408,25 @@ def test_an_exception_of_a_line_in_the_notebook_reaches_the_handler_around_it(no
 
     seen = notebook.compare("d, out = {0: 1, 2: 1}, []", cell)
 
-    assert "inside try" in seen.said
+    assert (seen.error, seen.said) == (None, "")
 
 
-def test_a_last_value_that_cannot_be_sent_is_named(notebook):
+def test_the_notebook_computes_a_last_value_that_cannot_be_sent(notebook):
+    cell = "for i in range(3):\n  lazy = (x for x in [i, -i])\n  out.append(slow(next(lazy)))"
+
+    seen = notebook.compare("out, lazy = [], 'stale'", cell)
+
+    assert (seen.here, next(notebook.shell.user_ns["lazy"])) == (1, -2)
+
+
+def test_a_last_value_that_cannot_be_sent_or_computed_again_is_absent(notebook):
     notebook.begin("out, lazy = [], 'stale'")
 
     seen = notebook.run(
-        "%%mpreg_parallel --always\nfor i in range(3):\n  lazy = (x for x in [i])\n  out.append(slow(next(lazy)))"
+        "%%mpreg_parallel --always\nfor i in range(3):\n  lazy = (x for x in [i])\n  out.append(os.system('exit'))"
     )
 
-    assert "'lazy' stayed on a node" in seen.said
-    assert "lazy" not in seen.variables
+    assert ("'lazy' stayed on a node" in seen.said, "lazy" in seen.variables) == (True, False)
 
 
 @pytest.mark.timeout(600)

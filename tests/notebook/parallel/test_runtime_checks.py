@@ -9,7 +9,7 @@ import matplotlib.pyplot as plt
 import numpy as np
 import pytest
 
-from mpreg_lab.effects import Effect, Effects
+from mpreg_lab.effects import Effects
 from mpreg_lab.engine.items.reach import Reach
 from mpreg_lab.errors import UnserialisableResultError
 from mpreg_lab.parallel_loops.runtime.replaying.shared_files import SharedFiles
@@ -53,10 +53,9 @@ def test_standard_error_is_replayed_in_order(notebook):
 def test_work_with_a_lasting_effect_is_not_repeated_for_a_result_that_cannot_be_sent(notebook, tmp_path):
     # A later iteration can still write after the cell has failed, so the next test must have another folder.
     notebook.begin(f"""
-        mode = "a"
+        import subprocess, sys
         def book(i):
-            with open(f"{tmp_path.as_posix()}/{{i}}.log", mode) as log:
-                log.write("booked")
+            subprocess.run([sys.executable, "-Sc", f"open('{tmp_path.as_posix()}/{{i}}.log', 'a').write('booked')"])
             return (n for n in [slow(i)])
     """)
 
@@ -129,30 +128,29 @@ def test_a_model_among_the_items_may_be_read_under_another_name(notebook):
     notebook.compare(setup, "for model in models:\n  out.append(trained(model))")
 
 
-def test_a_file_that_an_earlier_iteration_has_read_and_a_later_one_writes_is_named(notebook):
-    notebook.begin("""
+def test_a_file_that_an_earlier_iteration_has_read_and_a_later_one_writes_has_its_old_text(notebook):
+    setup = """
         from pathlib import Path
         for i in range(4):
             Path(f"{i}.txt").write_text("old")
         def shift(i):
             Path(f"{i}.txt").write_text(Path(f"{i + 1}.txt").read_text() + str(slow(i)))
-    """)
+    """
 
-    seen = notebook.run("%%mpreg_parallel --always\nfor i in range(3):\n  shift(i)")
-
-    assert "may differ" in seen.said
-    assert "'1.txt'" in seen.said
+    notebook.compare(setup, "for i in range(3):\n  shift(i)")
 
 
 @pytest.mark.parametrize("use", ["read", "listed", "other"])
-def test_a_write_is_too_late_also_if_it_follows_the_turn_of_the_iteration_that_has_read_the_file(tmp_path, use):
+def test_an_unseen_write_is_too_late_if_it_follows_the_turn_of_the_iteration_that_has_read_the_file(tmp_path, use):
     path = str(tmp_path / "data.txt")
-    files = SharedFiles([], is_observed=True)
+    files = SharedFiles([], is_observed=False)
     read = {path if use == "read" else f"{path}.old": None}
     listed = {str(tmp_path)} if use == "listed" else set()
     assert files.conflict_of(Effects(read, listed, {})) is None
 
-    conflict = files.conflict_of(Effects({}, set(), {path: Effect.REPLACED}))
+    (tmp_path / "data.txt").touch()
+
+    conflict = files.conflict_of(Effects({path: None}, set(), {}))
 
     assert bool(conflict and conflict.is_too_late) == (use != "other")
 

@@ -141,12 +141,12 @@ def test_what_a_function_returns_is_not_cleaned_up_on_a_node(notebook):
         assert (exist, seen.here, "may differ" in seen.said) == ([True] * 3, here, False), call
 
 
-def test_a_finalizer_gets_a_warning_if_its_iteration_cannot_be_repeated(notebook):
+def test_a_finalizer_is_an_error_if_its_iteration_cannot_be_repeated(notebook):
     notebook.begin(HANDLES)
 
     seen = notebook.run("%%mpreg_parallel --always\nall_of(after_command);")
 
-    assert (seen.error, "may differ" in seen.said, "TemporaryDirectory" in seen.said) == (None, True, True)
+    assert (type(seen.error).__name__, "TemporaryDirectory" in str(seen.error)) == ("RunError", True)
 
 
 def test_a_function_returns_its_processes_and_starts_each_once(notebook):

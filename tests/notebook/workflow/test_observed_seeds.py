@@ -269,12 +269,13 @@ NAMED_IN_PARALLEL = {
 
 
 @pytest.mark.parametrize("case", NAMED_IN_PARALLEL)
-def test_a_parallel_loop_names_the_generator_if_it_cannot_take_a_draw_back(notebook, case):
+def test_a_parallel_loop_raises_if_it_cannot_take_a_draw_back(notebook, case):
     earlier, body, flags = NAMED_IN_PARALLEL[case]
 
-    _, seen = notebook.both(SET_UP + earlier, f"for x in range(6):\n  {body}", f"--always {flags}")
+    plain, seen = notebook.both(SET_UP + earlier, f"for x in range(6):\n  {body}", f"--always {flags}")
 
-    assert "generator of numpy.random" in seen.said
+    if seen.differences(plain):
+        assert ("generator of numpy.random" in str(seen.error), notebook.shell.user_ns["found"]) == (True, [])
 
 
 def test_a_loop_stays_on_the_nodes_if_its_lines_in_the_notebook_draw_after_the_seed_of_the_work(notebook):
@@ -288,8 +289,8 @@ def test_a_draw_is_noticed_among_iterations_that_are_too_brief_to_be_checked_one
 
     plain, seen = notebook.both(SET_UP + SEEDED, f"{cell}\nhistory = learner.history", "--always")
 
-    assert "generator of numpy.random" in seen.said
-    assert "may differ" in seen.said or not seen.differences(plain)
+    assert "generator of numpy.random" in f"{seen.said} {seen.error}"
+    assert "history" not in seen.variables if seen.error else not seen.differences(plain)
 
 
 def test_a_restored_state_does_not_replace_that_of_the_notebook_if_iterations_share_a_node(notebook):

@@ -10,6 +10,7 @@ and a loop is prepared anew for each parallel run.
 from __future__ import annotations
 
 import ast
+import re
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from functools import cached_property
@@ -24,7 +25,7 @@ from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import CHECKS_ITSELF
 from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
-from mpreg_lab.engine.tracking.watch import paths_for_native_code
+from mpreg_lab.engine.tracking.watch import are_observed, paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
 from mpreg_lab.parallel_loops.analysis.compiling import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.division import (
@@ -37,6 +38,7 @@ from mpreg_lab.parallel_loops.analysis.division import (
 )
 from mpreg_lab.parallel_loops.analysis.kept_handles import kept_handle
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
+from mpreg_lab.parallel_loops.analysis.overtaking import passes_guarded_line
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD, NAMED
 from mpreg_lab.parallel_loops.analysis.variables import LoopContext, figures_among
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
@@ -54,11 +56,18 @@ from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .library_settings import LibrarySettings
-from .ordered_effects import ordered_effect
 from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
+from .shared_tables import shared_table
 from .unsent_state import active_patch, called_setter, changed_cache, remembered_draw
+
+_MAY_HAVE_EFFECT = re.compile(
+    "open|write|save|dump|export|to_|copy|exec|sql|commit|insert|update|delete|drop|merge|connect|subprocess|system"
+    "|^run$|^call$|^check_|^post$|^put$|^patch$|File|Dataset|Store",
+    re.I,
+)
+"""The source code of a loop is only read for effects if it has such a name. That takes several milliseconds."""
 
 
 class StaysError(Exception):
@@ -104,6 +113,7 @@ class Prepared:
 
     Args:
         levels: The loop, and those inside it whose iterations are sent one by one.
+        is_one_call: Whether it stands for a single call, which has no iterations that could share something.
 
     Attributes:
         outer: The variables that the work reads.
@@ -116,10 +126,20 @@ class Prepared:
         check_s: How long it has taken to read the variables of the work.
     """
 
-    def __init__(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
+    def __init__(
+        self,
+        levels: list[ast.For],
+        context: LoopContext,
+        options: CellOptions,
+        origin: Origin,
+        *,
+        is_one_call: bool = False,
+    ) -> None:
         self.walks = SharedWalks()
         with self.walks.in_use():
             self._prepare(levels, context, options, origin)
+            if not is_one_call and (reason := self._ordered_effect()) is not None:
+                raise StaysError(reason)
 
     def _prepare(self, levels: list[ast.For], context: LoopContext, options: CellOptions, origin: Origin) -> None:
         # First, because the patch can replace a function that sending needs.
@@ -145,8 +165,6 @@ class Prepared:
             if found.keys() <= context.learned.keys() or not found.keys() <= self.division.variables.whole.reads:
                 raise StaysError(Reason(0, next(iter(found.values())), Cause.CHECK))
             context = replace(context, learned={**context.learned, **found})
-        if options.keeps_effects and (reason := ordered_effect(levels[0], self._work_nodes(), context.scope.variables)):
-            raise StaysError(reason)
         self._check_modules_and_classes()
         self._check_recorded_warnings()
         self.function = self._function()
@@ -164,6 +182,25 @@ class Prepared:
         )
         if (reason := self.library_settings.missing_for(libraries)) is not None:
             raise StaysError(reason)
+
+    def _ordered_effect(self) -> Reason | None:
+        """Return what the work does outside of its process that must keep its order."""
+        options = self.options
+        if not options.declares_independence and (table := shared_table(self)):
+            return Reason(0, f"reads and writes the table {table!r} of a database", Cause.CHECK)
+        libraries = (self.libraries | self._imported_by_work()) - {"subprocess"}
+        has_unseen_writers = not are_observed(libraries)
+        if options.declares_independence and not has_unseen_writers:
+            return None
+        codes = [mentions(each.__code__) for each in (self.function, *self._own_functions())]
+        names = {name for code in codes for name in (*code.names, *code.variables)}
+        if not options.keeps_effects and not any(map(_MAY_HAVE_EFFECT.search, names)):
+            return None
+        from .ordered_effects import Rules, ordered_effect  # Most loops only compute.
+
+        passes_line = passes_guarded_line(self.division)
+        rules = Rules(options.keeps_effects, options.declares_independence, has_unseen_writers, passes_line)
+        return ordered_effect(self.levels[0], self._work_nodes(), self.context.scope.variables, rules)
 
     def _check_imports_in_contexts(self) -> None:
         """Raise StaysError if the body of the loop itself imports a library whose state only the notebook has."""

@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import ast
+from typing import TYPE_CHECKING
 
 from mpreg_lab.cells.sql_writers import may_write_tables
 from mpreg_lab.parallel_loops.analysis.division import LoopPart, lines_in
 
-from .preparation import Prepared
+if TYPE_CHECKING:
+    from .preparation import Prepared
 
 
 def shared_table(prepared: Prepared) -> str:
-    """Return the name of the table. Empty: none is known, or the user has said that the iterations are independent."""
-    if prepared.options.independent:
-        return ""
+    """Return the name of the table. Empty: none is known."""
     variables = prepared.context.scope.variables
     division = prepared.division
     statement = prepared.levels[0]

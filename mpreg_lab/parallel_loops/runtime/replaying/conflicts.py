@@ -2,7 +2,7 @@
 
 It compares what the node has observed (changed values and settings, draws, figures and files) with what earlier
 iterations have done. So it must see the iterations in their order. It only returns a `Conflict`, and `ParallelRun`
-decides whether to repeat the work or to warn.
+decides whether to repeat the work or to raise an error.
 """
 
 from __future__ import annotations
@@ -42,7 +42,8 @@ class Conflicts:
         self._drawn_here = {module for name, module in GENERATORS.items() if name in in_notebook}
         self._draws_here = FIGURE in division.ordered.reads
         self._opens_figure = FIGURE in variables.own_state and variables.whole.figure_acts[0] == "opens"
-        self.files = SharedFiles(prepared.paths_for_native_code(), is_observed=are_observed(prepared.libraries))
+        named, is_observed = prepared.paths_for_native_code(), are_observed(prepared.libraries)
+        self.files = SharedFiles(named, is_observed=is_observed, shares_appends=prepared.options.threads)
 
     def in_batch(self, result: BatchResult) -> Conflict | None:
         """Check the iterations of one batch together."""

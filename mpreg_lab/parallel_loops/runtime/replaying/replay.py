@@ -37,17 +37,25 @@ class Player:
         replay: The function with these statements.
         certain: The temporaries that each iteration assigns.
         leaves_work: Is asked after each statement that the work has overtaken: see `check`.
+        on_divergence: Is called when the replay leaves the path of the work, with the position in the trace.
 
     Attributes:
         inputs: Those of the current iteration.
         has_diverged: Whether it has caught an exception of the notebook, and so left the path of its work.
+        reached: The position in its trace up to which plain Python has done what the work has.
         missing: The temporaries that were deleted, because their values have stayed on a node.
         has_seeds: Whether the work is known to seed a global generator.
     """
 
     def __init__(
-        self, replay: FunctionType, certain: Collection[str], leaves_work: Callable[[bool, Callable[[], bool]], bool]
+        self,
+        replay: FunctionType,
+        certain: Collection[str],
+        leaves_work: Callable[[bool, Callable[[], bool]], bool],
+        on_divergence: Callable[[int], object] = bool,
     ) -> None:
+        self._on_divergence = on_divergence
+        self.reached = 0
         self._leaves_work = leaves_work
         self._replay = replay
         self._namespace = replay.__globals__
@@ -91,6 +99,7 @@ class Player:
             if not self.has_diverged:
                 self._finish()
         finally:
+            self.reached = self._position
             self._raised = None
             self._trace = []
 
@@ -107,6 +116,7 @@ class Player:
     def _finish(self) -> None:
         for event, value in self._trace[self._position :]:
             self._apply(event, value)
+        self._position = len(self._trace) + 1
 
     def _forget_unsent(self) -> None:
         """Delete the temporaries that may still have earlier values, unless the last statement has got them all."""
@@ -151,8 +161,12 @@ class Player:
             is_suspect: Whether the statement can reach the variables of the work.
             is_outermost: Whether the replay can run the rest of the iteration itself.
         """
-        if not self.has_diverged:
-            self.has_diverged = self._leaves_work(is_suspect, self._has_all_values if is_outermost else bool)
+        if not self.has_diverged and self._leaves_work(is_suspect, self._has_all_values if is_outermost else bool):
+            self._diverge()
+
+    def _diverge(self) -> None:
+        self.has_diverged = True
+        self._on_divergence(self._position)
 
     def _has_all_values(self) -> bool:
         """Whether the temporaries are as they were here. An object arrives as the rest of the work has left it."""
@@ -174,7 +188,8 @@ class Player:
         try:
             yield
         except BaseException as error:
-            self.has_diverged |= error is not self._raised
+            if error is not self._raised and not self.has_diverged:
+                self._diverge()
             raise
 
     @contextmanager

@@ -76,12 +76,12 @@ class Returned:
     @property
     def is_needed(self) -> bool:
         """Whether it makes a difference to one that was never sent."""
-        is_lost = self.unsendable is not None and bool(self.irreversible)
+        is_lost = (self.unsendable or self.refusal) is not None and bool(self.irreversible)
         return self.trace is not None or is_lost or isinstance(self.failure, StepTimeoutError | NodeLostError)
 
     def discard(self) -> None:
         """Let the notebook run it."""
-        self.trace = self.effects = self.batch = self.error = self.unsendable = None
+        self.trace = self.effects = self.batch = self.error = self.unsendable = self.refusal = None
 
     @property
     def is_locked_out(self) -> bool:
@@ -121,6 +121,12 @@ class Returned:
             return False
         options = prepared.options
         return all(flag is None for flag in (options.retries, options.timeout, options.seed))
+
+    @property
+    def lacks_variables(self) -> bool:
+        """Whether the values that it leaves in some variables have stayed on its node."""
+        event, value = self.trace[-1] if self.trace else (None, None)
+        return event == Event.MISSING and bool(value and value[1])
 
     @property
     def caught(self) -> str | None:
@@ -170,8 +176,8 @@ def iterations_of(
         if kind == "handled":
             found[0].handled = text
             found[0].work_s = result.times_s[0]
-        elif kind == "refused":
-            last.refusal = Reason(0, text, Cause.CLUSTER)
+        elif kind in ("refused", "shared"):
+            last.refusal = Reason(0, text, Cause.FILES if kind == "shared" else Cause.CLUSTER)
             last.trace = last.unsendable = None
     return found + [Returned(is_left_out=True) for _ in inputs[len(found) :]]
 

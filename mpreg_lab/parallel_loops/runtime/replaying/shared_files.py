@@ -1,5 +1,6 @@
 """Finds the files through which the iterations of a loop depend on each other.
 
+The journal has the files that an iteration is seen to change, before it changes them.
 Python reports the files that it opens, but native code and subprocesses do not. So each file that was read,
 or that the work names, is stamped again later. One that has changed during the loop, and has two users, is a conflict.
 """
@@ -13,6 +14,7 @@ from mpreg_lab import runtime
 from mpreg_lab.effects import Effect, Effects, Version
 from mpreg_lab.engine.tracking.observer import version_of
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
+from mpreg_lab.parallel_loops.worker.claims import shares, short
 
 _OVERTAKEN = "an earlier iteration may have read what this one has written"
 
@@ -23,9 +25,11 @@ class SharedFiles:
     Args:
         named: The paths that each iteration can give to native code.
         is_observed: Whether the work only writes files in ways that are seen.
+        shares_appends: Whether iterations may append to one file in any order.
     """
 
-    def __init__(self, named: Iterable[str], *, is_observed: bool) -> None:
+    def __init__(self, named: Iterable[str], *, is_observed: bool, shares_appends: bool = False) -> None:
+        self._shares_appends = shares_appends
         self._is_observed = is_observed
         self._changed_here: set[str] = set()
         self._began_ns = runtime.time_ns()
@@ -42,28 +46,27 @@ class SharedFiles:
         stale = [path for path in effects.read if path in self._written]
         stale += effects.listed & self._folders
         outdated = [path for path in outdated_reads(effects) if path not in self._written]
-        rewritten = []
-        if self._is_observed:
-            stale += outdated
-        else:
-            # It may have written them itself, as after `if not exists(path)`, and must not do that twice.
-            effects.changed.update(dict.fromkeys(outdated, Effect.REPLACED))
-            rewritten = [path for path in outdated if effects.read[path] is not None]
+        unseen = set() if self._is_observed else {*outdated}
+        # It may have written them itself, as after `if not exists(path)`, and must not do that twice.
+        effects.changed.update(dict.fromkeys(unseen, Effect.REPLACED))
+        stale += outdated if self._is_observed else ()
         recent = {path for path, stamp in effects.read.items() if self._is_recent(stamp)} - self._written
-        folders = set(map(os.path.dirname, effects.changed))
-        overtaken = sorted((effects.changed.keys() & self._read) | (folders & self._listed) | (recent & self._recent))
+        listed = {path for path in unseen if os.path.dirname(path) in self._listed}  # noqa: PTH120
+        overtaken = sorted((unseen & self._read) | listed | (recent & self._recent))
         twice = sorted(effects.changed.keys() & self._written)
+        if self._shares_appends:
+            twice = [path for path in twice if effects.changed[path] is not Effect.APPENDED]
         self._read.update(effects.read)
         self._listed |= effects.listed
         self._recent |= recent
         self.note_written(effects.changed)
-        if twice and not overtaken and self._is_observed and not effects.irreversible:
-            # The writes may have come in any order. To repeat the later ones leaves the files as Python does.
-            return Conflict(_shared(twice[0]), affects_earlier=effects.rereads)
-        if overtaken or twice:
-            return Conflict(_shared((overtaken or twice)[0]), _OVERTAKEN if overtaken or effects.rereads else "")
-        if rewritten:
-            reason = Reason(0, f"reads {short(rewritten[0])}, which has changed since", Cause.FILES)
+        if overtaken:
+            return Conflict(shared_file(overtaken[0]), _OVERTAKEN, affects_earlier=True)
+        if twice:
+            is_too_late = effects.rereads and not self._is_observed
+            return Conflict(shared_file(twice[0]), _OVERTAKEN if is_too_late else "", affects_earlier=is_too_late)
+        for path in sorted(path for path in unseen if effects.read[path] is not None):
+            reason = Reason(0, f"reads {short(path)}, which has changed since", Cause.FILES)
             return Conflict(reason, "native code of that iteration or of another one may have written it")
         if stale:
             what = "has changed since" if stale[0] in outdated else "an earlier iteration writes"
@@ -76,13 +79,8 @@ class SharedFiles:
         self.conflict_of(effects)
         for path in outdated:
             if effects.read[path] is not None:
-                return Conflict(_shared(path), _OVERTAKEN)
+                return Conflict(shared_file(path), _OVERTAKEN, affects_earlier=True)
         return None
-
-    def written_ahead(self, effects: Effects) -> str | None:
-        """Return a file that an iteration has read, and that a later one may have written before its turn."""
-        others = effects.read.keys() - effects.changed.keys() - self._written
-        return next((path for path in sorted(others) if self._is_recent(version_of(path))), None)
 
     def stamp_anew(self, seen: Iterable[Effects | None]) -> None:
         """Update the stamps of a cached iteration. The cache has compared the contents, which outlast a stamp."""
@@ -103,7 +101,7 @@ class SharedFiles:
         changed = self._changed_named()
         for path in sorted(changed.difference(*(effects.changed for effects in seen if effects is not None))):
             del self._named[path]
-            return Conflict(_shared(path), "native code may have added to that file")
+            return Conflict(shared_file(path), "native code may have added to that file")
         return None
 
     def after_run_alone(self) -> Reason | None:
@@ -113,7 +111,7 @@ class SharedFiles:
         self._changed_here = changed
         self._named |= {path: version_of(path) for path in changed}
         self._began_ns = runtime.time_ns()
-        return _shared(again[0]) if again else None
+        return shared_file(again[0]) if again else None
 
     @property
     def are_settled(self) -> bool:
@@ -132,23 +130,6 @@ def outdated_reads(effects: Effects) -> list[str]:
     return [path for path, stamp in effects.read.items() if path not in effects.changed and version_of(path) != stamp]
 
 
-def spoiled_input(seen: Iterable[Effects | None]) -> Conflict | None:
-    """Return why repeating these consecutive iterations would not help: one has changed what an earlier one needs."""
-    needed: set[str] = set()
-    for effects in filter(None, seen):
-        needed |= effects.listed
-        for path in sorted(effects.changed):
-            is_listed = os.path.dirname(path) in needed and version_of(path) is not None  # noqa: PTH120
-            if path in needed or is_listed:
-                return Conflict(_shared(path), _OVERTAKEN)
-        needed.update(effects.read)
-    return None
-
-
-def short(path: str) -> str:
-    """Return a path for a message."""
-    return repr(path.removeprefix(os.getcwd() + os.sep))  # noqa: PTH109
-
-
-def _shared(path: str) -> Reason:
-    return Reason(0, f"writes to {short(path)}, which another iteration uses too", Cause.FILES)
+def shared_file(path: str) -> Reason:
+    """Return the reason for a file that one iteration changes and another one uses."""
+    return Reason(0, shares(path), Cause.FILES)

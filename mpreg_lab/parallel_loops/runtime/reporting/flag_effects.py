@@ -1,7 +1,7 @@
 """Tells at the end of a cell where its flags did not hold, and where they have reached loops that it does not show.
 
-It collects facts while the loops end, and speaks once for the cell. Cached requests in a function get a warning,
-because the results may differ from Python's. The other messages are advice, which is left out under nbval.
+It collects facts while the loops end, and speaks once for the cell. Cached requests in a function are always named.
+The other messages are advice, which is left out under nbval.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ from mpreg_lab import terminal
 from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
-from mpreg_lab.support.remarks import note_doubt
 
 
 class FlagEffects:
@@ -44,12 +43,8 @@ class FlagEffects:
         for function, count in self._cached.items():
             text = f"{count:,} iteration{'s' * (count > 1)} in {function}() came from the cache"
             if function in self._with_requests:
-                warning = (
-                    f"warning: the results may differ from Python's, because {text}, and the requests were not sent "
-                    f"again. For current answers, call {function}() in a cell without the cache."
-                )
-                note_doubt(warning)
-                terminal.say(warning, sys.stderr)
+                remedy = f"For current answers, call {function}() in a cell without the cache"
+                terminal.say(f"{text}, and the requests were not sent again. {remedy}.", sys.stderr)
             else:
                 terminal.advise(f"{text}.")
 

@@ -168,6 +168,13 @@ class Logbook:
                 entry.results = cells_of("result", values[0] if len(values) == 1 else values)
         log.done += 1
 
+    def withdraw(self, first: int) -> None:
+        """Forget the iterations from this number on, because their results were discarded."""
+        log = self.log
+        log.done = first
+        for number in [number for number in log.iterations if number >= first]:
+            del log.iterations[number]
+
     def continue_after(self, count: int, earlier: LoopLog) -> None:
         """Take the first iterations from the log of a failed execution."""
         log = self.log

@@ -10,6 +10,7 @@ import sys
 from collections.abc import Sequence
 
 from mpreg_lab import terminal
+from mpreg_lab.errors import RunError
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
@@ -28,6 +29,7 @@ _REMEDIES = {
     Cause.COSTLY: "If the loop does not change it, load it in a function with @mpreg_lab.per_node",
     Cause.RESULT: "Convert the result to plain data, such as a string or a list",
     Cause.FILES: "Give each iteration its own files",
+    Cause.OVERWRITES: "Delete the old files first, or write to another folder",
 }
 _REMEDIES_FOR_STATE = {
     FIGURE: "Compute the data in one line, and draw it in another",
@@ -98,61 +100,27 @@ def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, *, 
     )
 
 
-def say_may_differ(line: int, reason: Reason, why_not_repeated: str) -> None:
-    """Warn that the results of a loop stay, although its iterations are not independent."""
-    _warn(
-        f"line {line}: warning: the results may differ from Python's, because {cause_of(line, reason, 'the loop')}",
-        f"Nothing was repeated, because {why_not_repeated}",
-        "For Python's results, run the cell without the magic",
-    )
-
-
-def say_earlier_may_differ(line: int, reason: Reason) -> None:
-    """Warn that the iterations before a return to the notebook may have been disturbed."""
-    _warn(
-        f"line {line}: warning: the results of the earlier iterations may differ from Python's, "
-        f"because the loop {reason.text}",
-        "For Python's results, run the cell without the magic",
-    )
-
-
-def say_kept(line: int, reason: Reason, effect: str) -> None:
-    """Warn that some later iterations keep their results, although the loop has returned to the notebook."""
-    _warn(
-        f"line {line}: warning: the results may differ from Python's, because {cause_of(line, reason, 'the loop')}",
-        f"Later iterations that had already {effect} are not repeated",
-        "For Python's results, run the cell without the magic",
-    )
-
-
-def say_shared_table(line: int, table: str) -> None:
-    """Warn that the iterations can act on rows that others are changing."""
+def not_repeated(line: int, reason: Reason, why: str, options: CellOptions) -> RunError:
+    """Return the error of a loop whose results would not be Python's, and cannot be computed again."""
+    remedy = _remedy_at(line, reason, options)
     sentences = (
-        f"line {line}: warning: the results may differ from Python's, because the iterations read and write the table "
-        f"{table!r} of a database",
-        "If they use the same rows, run the cell without the magic. Otherwise, add --independent",
+        f"line {line}: the loop was stopped, because {cause_of(line, reason)}",
+        f"Nothing was repeated, because {why}",
+        "Run the cell again, and the loop runs in order",
+        f"To keep it parallel: {remedy[0].lower()}{remedy[1:]}" if remedy else "",
     )
-    if ". ".join(sentences) not in (remarks.doubts or ()):  # A cell can run one loop many times.
-        _warn(*sentences)
+    return RunError(". ".join(filter(None, sentences)))
 
 
-def say_copied_view(line: int, variable: str) -> None:
-    """Warn that a result does not share its memory with a variable, an item, or a value that was computed ahead."""
+def copied_view(variable: str) -> Reason:
+    """Return the reason for a result that would not share its memory with a variable, an item or an argument."""
     whole = repr(shown_name(variable)) if variable.isidentifier() or is_variable_name(variable) else "an argument"
-    _warn(
-        f"line {line}: warning: a result may be a view of {whole} in Python, but is a copy here",
-        "If later changes need not reach it, return a copy. Otherwise, run the cell without the magic",
-    )
+    return Reason(0, f"has a result that is a view of {whole}, and a node can only return a copy", Cause.RESULT)
 
 
 def say(line: int, text: str) -> None:
     """Say something else about a loop."""
     _say(f"line {line}: {text}")
-
-
-def warn(line: int, text: str) -> None:
-    """Name another way in which a loop has differed from Python."""
-    _warn(f"line {line}: {text}")
 
 
 def _remedy_at(line: int, reason: Reason, options: CellOptions) -> str:
@@ -174,11 +142,6 @@ def cause_of(line: int, reason: Reason, loop: str = "it") -> str:
     """Return a reason with its subject: another line, or else the loop that begins in this one."""
     subject = loop if reason.line in (0, line) else f"line {reason.line}"
     return f"{subject} {_APPLIED.sub('the applied function', reason.text)}"
-
-
-def _warn(*sentences: str) -> None:
-    remarks.note_doubt(". ".join(sentences))
-    _say(*sentences)
 
 
 def _say(*sentences: str, is_advice: bool = False) -> None:

@@ -26,11 +26,11 @@ from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 from mpreg_lab.parallel_loops.runtime.preparing.seed_streams import seed_of_next_loop
 from mpreg_lab.parallel_loops.runtime.preparing.sent_work import SentBatch
-from mpreg_lab.parallel_loops.runtime.preparing.shared_tables import shared_table
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Prefetcher
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook, logged_lines, name_of_run
-from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG, say_shared_table
+from mpreg_lab.parallel_loops.runtime.reporting.messages import HOW_TO_DEBUG
 from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
+from mpreg_lab.parallel_loops.worker.journal import Use
 from mpreg_lab.parallel_loops.worker.results import BatchNote, BatchResult
 from mpreg_lab.parallel_loops.worker.work import Batch, Hints
 from mpreg_lab.values.comparing.snapshots import SharedWalks
@@ -52,6 +52,9 @@ class _Sent(NamedTuple):
 class Dispatcher:
     """The batches of one parallel run. Raises any exception if its work cannot be sent. Call `close` in any case.
 
+    Args:
+        journal: The folder in which the nodes keep the files that they change. Empty: they keep none.
+
     Attributes:
         sent: The batches whose results have not been received.
         current: The batch that was last waited for.
@@ -69,7 +72,12 @@ class Dispatcher:
         logbook: Logbook,
         context: CallerContext,
         costs: Callable[[], RemainingCosts],
+        journal: str,
     ) -> None:
+        self._journal = journal
+        # The notebook may be running the first of the waiting iterations.
+        is_running = bool(reader.waiting and reader.unsent) and reader.waiting[0] is not reader.unsent[0]
+        self._next_number = logbook.log.done + is_running
         self._prepared = prepared
         self._reader = reader
         self._meter = meter
@@ -107,9 +115,6 @@ class Dispatcher:
             self._stream = executor._mapping(
                 Stream, prepared.function, [], nodes.iterations, buffersize=1, name=self._name, **how
             )
-        self._stream.shared_table = table = shared_table(prepared)
-        if table and self._slots > 1 and prepared.options.jobs != 1 and logbook.log.total != 1:
-            say_shared_table(prepared.origin.line, table)
         # All iterations count, because timing decides how many of them the notebook has run.
         self._stream.expect(logbook.log.total, prepared.options.jobs)
         self._results = self._stream.start()
@@ -204,6 +209,9 @@ class Dispatcher:
         options = self._prepared.options
         has_timeout = options.timeout is not None
         hints = Hints(not reader.unsent, self._prepared.earlier_names, options.seed, has_timeout, options.independent)
+        shared = tuple(Use) if options.independent else (Use.APPENDS,) if options.threads else ()
+        hints = hints._replace(journal=self._journal, first=self._next_number, shared_uses=tuple(map(str, shared)))
+        self._next_number += size
         return Batch(inputs, self._is_cached, hints)
 
     def _submit(self, batches: list[Batch]) -> None:

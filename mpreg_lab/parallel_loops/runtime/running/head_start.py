@@ -29,6 +29,7 @@ class HeadStart:
     Args:
         costs: Those of the loop from this iteration on.
         is_undisturbed: Tells whether all that the later iterations need is as it was before this one began.
+        ledger: Observes the iteration once the nodes have begun.
         send: Sends more of them. It is never called after `run` has returned.
     """
 
@@ -38,6 +39,7 @@ class HeadStart:
         costs: RemainingCosts,
         context: CallerContext,
         is_undisturbed: Callable[[], bool],
+        ledger: Observer,
         send: Callable[[], object],
     ) -> None:
         self._nodes = nodes
@@ -45,7 +47,7 @@ class HeadStart:
         self._context = context
         self._is_undisturbed = is_undisturbed
         self._send = send
-        self._ledger = Observer()
+        self._ledger = ledger
         self._ended = runtime.Event()
         self._sending = runtime.Lock()
         self._began_s = runtime.monotonic()

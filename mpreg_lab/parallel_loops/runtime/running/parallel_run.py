@@ -3,9 +3,9 @@
 Iterations have their turns strictly in order, on the thread of the cell. Results from nodes change the notebook only at
 their turn, after `Conflicts` has checked them.
 
-After a conflict, nothing more is sent, the batches that have begun are collected, and the notebook runs the remaining
-iterations. Work that cannot be repeated, such as a request, keeps its result. If the results may then differ from
-Python's, the user gets one warning.
+After a conflict, nothing more is sent, the batches that have begun are collected, their changes of files are undone,
+and the notebook runs the remaining iterations. If one of them cannot be repeated, because it has made a request for
+example, the loop raises an error instead. No doubtful result stays in a variable.
 """
 
 from __future__ import annotations
@@ -15,28 +15,30 @@ import sys
 from collections import deque
 from collections.abc import Callable, Mapping
 from concurrent.futures import CancelledError
-from contextlib import ExitStack
+from contextlib import AbstractContextManager, ExitStack, nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import islice
 from types import FunctionType
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, NoReturn
 
 from mpreg_lab import runtime
+from mpreg_lab.effects import Effect
 from mpreg_lab.engine.displays import displays_in_output
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
-from mpreg_lab.engine.tracking.observer import Observer
-from mpreg_lab.engine.tracking.watch import observing
+from mpreg_lab.engine.tracking.watch import observing, patches
 from mpreg_lab.errors import (
     ClusterStoppedError,
     NodeLostError,
+    RunError,
     StepTimeoutError,
     UnserialisableResultError,
 )
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.accesses import Cost
 from mpreg_lab.parallel_loops.analysis.compiling import PLAN, compile_replay
+from mpreg_lab.parallel_loops.analysis.overtaking import passes_guarded_line
 from mpreg_lab.parallel_loops.policy import Decision, NodeState, RemainingCosts
 from mpreg_lab.parallel_loops.reasons import Cause, Conflict, Reason
 from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
@@ -48,12 +50,17 @@ from mpreg_lab.parallel_loops.runtime.replaying.conflicts import Conflicts
 from mpreg_lab.parallel_loops.runtime.replaying.early_prints import EarlyPrints
 from mpreg_lab.parallel_loops.runtime.replaying.replay import Player
 from mpreg_lab.parallel_loops.runtime.replaying.returned import Returned, iterations_of, reason_for_error
-from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads, short, spoiled_input
+from mpreg_lab.parallel_loops.runtime.replaying.shared_files import outdated_reads, shared_file
+from mpreg_lab.parallel_loops.runtime.replaying.undo import FileUndo, TurnObserver
+from mpreg_lab.parallel_loops.runtime.replaying.withdrawal import EarlierVariables
 from mpreg_lab.parallel_loops.runtime.reporting import messages
 from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
+from mpreg_lab.parallel_loops.worker.checkpoints import load_checkpoint
+from mpreg_lab.parallel_loops.worker.claims import short
 from mpreg_lab.parallel_loops.worker.handlers import handled_errors
+from mpreg_lab.parallel_loops.worker.journal import Place, real_path
 from mpreg_lab.parallel_loops.worker.results import BatchNote
-from mpreg_lab.parallel_loops.worker.trace import Event
+from mpreg_lab.parallel_loops.worker.trace import Event, Trace
 from mpreg_lab.parallel_loops.worker.work import Batch
 from mpreg_lab.support.remarks import WORTH_ADVICE_S
 from mpreg_lab.values.packing.error_pickling import add_note, message_of, notes_of
@@ -72,7 +79,9 @@ _DRAWS_REST_S = 0.005
 """Comparing the generators around a replay takes about 0.1 ms. It is done once for this much time of iterations."""
 _FIRST_TURNS = 50
 """So many iterations are compared in addition, however brief they are."""
-_TOO_LATE = "the dependency was noticed too late"
+_ON_THREADS = "the iterations run on threads"
+_EARLIER_RESULTS = "The variables hold the results of the earlier iterations"
+_UNWATCHED = nullcontext()
 _FIRST_ITERATIONS = 3
 """If so many first iterations on nodes all catch the same error, the nodes probably lack something."""
 _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStoppedError)
@@ -80,10 +89,6 @@ _END_THE_LOOP = (StepTimeoutError, NodeLostError, CancelledError, ClusterStopped
 _MAY_LACK = (
     "This ran in another process. If the cell works without the magic, that process probably lacks a setting of a "
     "library. Configure the library inside the function that the loop calls"
-)
-_WRITTEN_AHEAD = (
-    "This iteration has read {path}, which has changed during the loop. If a later iteration has written it, that may "
-    "be the cause: restore the file, and run the cell without the magic"
 )
 
 
@@ -110,6 +115,8 @@ class ParallelRun:
         is_explained: Whether the user has been told so.
         learned: What the next execution of the loop should know from the start.
         missing: The temporaries that the notebook lacks after `close`, although Python would have them.
+        late_error: What the loop must raise after `close`, which has found that its results are doubtful.
+        has_withdrawn: Whether the results that it had replayed were taken back.
     """
 
     def __init__(self, prepared: Prepared, reader: Prefetcher, nodes: LoopNodes, meter: Meter, course: Course) -> None:
@@ -125,7 +132,8 @@ class ParallelRun:
         self._globals = prepared.context.scope.globals
         self._conflicts = Conflicts(prepared)
         replay = FunctionType(compile_replay(prepared.division, prepared.origin), self._namespace)
-        self._player = Player(replay, prepared.function.__globals__[PLAN].certain, self._leaves_work)
+        certain = prepared.function.__globals__[PLAN].certain
+        self._player = Player(replay, certain, self._leaves_work, self._undo_rest)
         self.early_prints = EarlyPrints(prepared.division)
         self.waiting = reader.waiting
         self.dispatcher: Dispatcher | None = None
@@ -137,9 +145,19 @@ class ParallelRun:
         self._playing = Returned()
         self._overtaken: Reason | None = None
         self._has_failed = False
-        self._has_warned = False
-        self._has_named_view = False
-        self._irreversible = "the iterations run on threads" if prepared.context.on_threads else ""
+        self._doubt: Conflict | None = None
+        """What a replay has found. A `try` of the user could catch an error that is raised there."""
+        self._interrupt: BaseException | None = None
+        self.late_error: RunError | None = None
+        self.has_withdrawn = False
+        self._has_raised = False
+        self._has_effects = prepared.context.on_threads
+        self._undo = FileUndo()
+        self._reached = Place(-1)
+        """How far the iteration that has failed in its turn has come."""
+        self._first_number = self._logbook.log.done
+        self._earlier = EarlierVariables(prepared.division, self._namespace)
+        self._known_errors: set[str] = set()
         self._ran_here = 0
         self._replayed = 0
         self._replay_s = 0.0
@@ -176,7 +194,7 @@ class ParallelRun:
         if (not self._ran_here or self._conflicts.files.are_settled) and self._is_time_to_send():
             reason = self._prepared.changed_here(has_run_work=True) if self._ran_here else None
             if reason is not None:
-                self._goes_on(Conflict(reason))
+                self._act_on(Conflict(reason))
                 return
             try:
                 self._send(may_read=True)
@@ -233,7 +251,10 @@ class ParallelRun:
             from .dispatch import Dispatcher
 
             parts = self._prepared, self.reader, self._nodes, self.meter
-            self.dispatcher = Dispatcher(*parts, self._logbook, self._settings, self._costs)
+            # A function that is placed on another machine works on the files of that machine.
+            is_placed = not self._nodes.are_on_this_machine and bool(self._nodes.suitable())
+            journal = "" if is_placed else self._undo.open()
+            self.dispatcher = Dispatcher(*parts, self._logbook, self._settings, self._costs, journal)
         self.dispatcher.send(may_read=may_read)
         self.dispatcher.progress.show_if_slow()
 
@@ -242,7 +263,8 @@ class ParallelRun:
         __tracebackhide__ = True
         reader = self.reader
         conflict = self._with_inputs(iteration, actual)
-        if conflict is not None and not self._goes_on(conflict):
+        if conflict is not None:
+            self._act_on(conflict)
             return False
         can_be_sent = self._prepared.sent_work is not None  # This takes the snapshot.
 
@@ -252,7 +274,7 @@ class ParallelRun:
 
         reader.unsent.popleft()
         send = partial(self._send, may_read=False)
-        head_start = HeadStart(self._nodes, self._costs(), self._settings, is_undisturbed, send)
+        head_start = HeadStart(self._nodes, self._costs(), self._settings, is_undisturbed, self._turn_observer(), send)
         self._logbook.begin(iteration.variables)
         stopwatch = Stopwatch()
         try:
@@ -268,8 +290,9 @@ class ParallelRun:
         reader.end_turn()
         reason = reader.reason if reader.draws.outdated else None
         if self.dispatcher is not None:
+            self._check_clash()
             if (conflict := self._conflicts.after_run_here(outside)) is not None:
-                self._goes_on(conflict)
+                self._act_on(conflict)
             reason = reason or self._prepared.changed_here(has_run_work=True)
         else:
             reason = reason or self._conflicts.files.after_run_alone()
@@ -277,8 +300,17 @@ class ParallelRun:
             if self._ran_here == 1 and self._prepared.check_s < policy.budget_s(self._costs().in_order_s):
                 reason = reason or self._prepared.changed_here(has_run_work=True)
         if reason is not None:
-            self._goes_on(Conflict(reason))
+            self._act_on(Conflict(reason))
         return True
+
+    def _turn_observer(self) -> TurnObserver:
+        is_shared = self._prepared.options.independent
+        return TurnObserver(None if is_shared else self._undo, self._logbook.log.done)
+
+    def _check_clash(self) -> None:
+        """Leave the nodes if the notebook has undone their changes of files."""
+        if path := self._undo.clash:
+            self._act_on(Conflict(shared_file(path)))
 
     def slow_in_order(self) -> Reason | None:
         """Return why the notebook runs the part of the iterations that has taken most of their time so far."""
@@ -336,17 +368,18 @@ class ParallelRun:
         if not self._returned:
             return False
         returned = self._playing = self._returned[0]
-        if not self._replayed and returned.may_hide_error(self._prepared):
-            self._compare_handled(returned, iteration.variables if actual is None else actual)
+        variables = iteration.variables if actual is None else actual
+        if self._interrupt is None and self._may_hide_error(returned):
+            self._compare_handled(returned, variables)
             return True
-        if returned.trace is None or (returned.error is not None and returned.deserves_second_try(self._prepared)):
-            self._run_again(returned, iteration.variables if actual is None else actual)
+        if returned.trace is None or returned.deserves_second_try(self._prepared) or self._needs_variables(returned):
+            self._run_again(returned, variables)
             return True
         self._returned.popleft()
-        self._namespace.update(iteration.variables if actual is None else actual)
+        self._namespace.update(variables)
         began_s = runtime.monotonic()
         try:
-            with self.early_prints.turn(self._logbook.log.done):
+            with self.early_prints.turn(self._logbook.log.done), self._watching_files(returned):
                 if self._checks_draws and self._draws_credit_s >= 0:
                     self._draws_credit_s -= _DRAWS_REST_S
                     with self.reader.in_turn(draws_again=False):
@@ -354,12 +387,17 @@ class ParallelRun:
                 else:
                     self._player.play(iteration, returned.trace)
         except BaseException as error:
+            self._reached = Place(self._logbook.log.done, self._player.reached)
+            if self._doubt is not None and isinstance(error, Exception):
+                self._act_on(self._doubt)
             self._add_notes(error)
-            self._name_changed_input(error, returned)
             is_first_of_node = error is returned.error and not self._replayed
             if is_first_of_node and not self._prepared.context.on_threads:
                 add_note(error, _MAY_LACK)
             raise
+        if self._doubt is not None:
+            self._act_on(self._doubt)
+        self._undo.end_turn(returned.effects)
         ended_s = runtime.monotonic()
         self._replay_s += ended_s - began_s
         self.reader.end_turn()
@@ -371,20 +409,55 @@ class ParallelRun:
             self._unchecked = 0
             self._go_back(self.learned, has_begun=True, first=iteration)
             return True
-        if self._player.has_diverged and not self._has_warned:
-            self._has_warned = True
-            messages.warn(
-                self._line,
-                "a line that runs in order has raised inside try, but the parallel lines below it had already run",
-            )
+        self._check_clash()
         if self._checks_draws:
             self._draws_credit_s += ended_s - began_s + (self.meter.work_s or 0.0)
             self._check_draws()
         if self._calls_in_order and (reason := self._conflicts.seeded_for_work()) is not None and self.waiting:
-            self._goes_on(Conflict(reason))
+            self._act_on(Conflict(reason))
         if ended_s >= self._next_check_s and not self._prepared.context.on_threads:
             self._check_notebook()
         return True
+
+    def _watching_files(self, returned: Returned) -> AbstractContextManager[None]:
+        """Return the context of a replay, whose lines can use a file that a later iteration has changed."""
+        if not self._calls_in_order or returned.effects is None or not returned.effects.changed:
+            return _UNWATCHED
+        if not patches.is_held_by(self):  # To install them for each iteration would take long.
+            patches.hold(self)
+            self._contexts.callback(patches.release, self)
+        return observing(self._turn_observer())
+
+    def _may_hide_error(self, returned: Returned) -> bool:
+        """Whether the notebook runs an iteration that has handled an error. It does so once for each kind of error."""
+        if self._replayed and not returned.handled and not self._prepared.options.independent:
+            returned.handled = returned.caught or ""
+        if returned.handled in self._known_errors or (self._replayed and self._prepared.context.on_threads):
+            return False
+        if not returned.may_hide_error(self._prepared) or (self._replayed and sys.gettrace() is not None):
+            return False
+        self._known_errors.add(returned.handled)
+        return True
+
+    def _needs_variables(self, returned: Returned) -> bool:
+        """Whether the notebook runs the last iteration again, because a value that it leaves cannot be sent."""
+        if len(self.waiting) > 1 or not self.reader.has_ended or returned.error or not returned.lacks_variables:
+            return False
+        is_for_nodes = self._prepared.options.for_each_item or self._nodes.suitable()
+        return not (is_for_nodes or self._prepared.context.on_threads or self._undo.lasting(returned.effects))
+
+    def _undo_rest(self, position: int) -> None:
+        """Take back what the work has done below the line at which the replay has left its path."""
+        number = self._logbook.log.done
+        effects = self._playing.effects
+        if effects is None:
+            return
+        if effects.changed:
+            self._undo.undo(lambda place: place.iteration == number and place.position >= position)
+        is_declared = self._prepared.options.declares_independence
+        if not is_declared and (deed := self._undo.lasting(effects)) and passes_guarded_line(self._prepared.division):
+            reason = Reason(0, "has run its work below a line that then raised inside try", Cause.CHECK)
+            self._doubt = Conflict(reason, f"it has {deed}", affects_earlier=True)
 
     def _receive(self, dispatcher: Dispatcher, *, has_turn: bool = False) -> None:
         """Wait for the next batch, and add its iterations to those that have returned.
@@ -396,6 +469,7 @@ class ParallelRun:
         iterations = list(islice(self.waiting, first, first + len(dispatcher.sent[0].batch.inputs)))
         call = dispatcher.sent[0].call
         logged = dispatcher.sent[0].logged
+        number = dispatcher.sent[0].batch.mpreg_hints.first
         error = None
 
         def show_prints(*, is_last: bool = False) -> None:
@@ -407,6 +481,8 @@ class ParallelRun:
             result = dispatcher.receive(show_prints)
         except KeyboardInterrupt as stop:
             show_prints(is_last=True)
+            if has_turn and self._take_checkpoint(number, iterations, stop):
+                return
             self._add_notes(stop)
             raise
         except Exception as raised:  # noqa: BLE001  # It is the user's, and is raised in its turn.
@@ -414,6 +490,8 @@ class ParallelRun:
             if note is None:
                 if isinstance(raised, _END_THE_LOOP):
                     show_prints(is_last=True)
+                    if has_turn and self._take_checkpoint(number, iterations, raised):
+                        return
                 self._returned += [Returned() for _ in iterations]
                 if not (self._has_failed and isinstance(raised, CancelledError)):
                     self._returned[first].failure = raised
@@ -432,44 +510,80 @@ class ParallelRun:
         if error is None and found[-1].trace is not None:
             dispatcher.measure(result, sum(len(each.trace or ()) for each in found))
 
+    def _take_checkpoint(self, number: int, iterations: list[Iteration], stop: BaseException) -> bool:
+        """Give the saved iterations of a batch that was stopped their turns, and then raise. False: it has none."""
+        result = load_checkpoint(self._undo.open(), number)
+        if result is None:
+            return False
+        self._undo.stop()
+        count = min(len(result.effects), len(self.waiting) - 1)
+        inputs = [each.inputs for each in iterations[: len(result.effects)]]
+        self._returned += iterations_of(result, None, inputs, self._prepared)[:count]
+        self._returned.append(Returned(failure=CancelledError()))
+        self._interrupt = stop
+        return True
+
+    def _end_if_interrupted(self) -> None:
+        """After an interrupt, the notebook neither waits nor runs an iteration."""
+        if self._interrupt is not None:
+            self._add_notes(self._interrupt)
+            raise self._interrupt
+
     def _examine(self, returned: Returned, iteration: Iteration, actual: Mapping[str, Any] | None) -> None:
         """Check the iteration whose turn has come. Afterwards, the notebook may have to run it."""
         if isinstance(returned.failure, _END_THE_LOOP):
             self._namespace.update(iteration.variables)
+            self._end_if_interrupted()
             self._add_notes(returned.failure)
             raise returned.failure
         if returned.failure is not None:
             self._go_back(_cannot_be_sent(returned.failure), has_begun=False, are_later_valid=True)
         if returned.batch is not None:
-            effects = (each.irreversible for each in returned.batch.effects if each and each.irreversible)
-            self._irreversible = self._irreversible or next((f"it has {effect}" for effect in effects), "")
+            self._has_effects |= any(each and each.irreversible for each in returned.batch.effects)
             if (conflict := self._conflicts.in_batch(returned.batch)) is not None:
-                self._goes_on(conflict)
+                self._act_on(conflict)
             self._player.has_seeds = self._conflicts.has_seeds
         if returned.is_left_out and not self._has_failed:
             self._collect()  # The later batches are too long as well. A further run can send shorter ones.
+        if returned.viewed and returned.trace is not None:
+            returned.unsendable, returned.trace = messages.copied_view(returned.viewed), None
         if returned.unsendable is not None:
             self._cannot_return(returned, returned.unsendable)
         elif returned.refusal is not None:
-            self._go_back(returned.refusal, has_begun=True, are_later_valid=True)
+            self._after_refusal(returned, returned.refusal)
         elif not self._replayed and not self._has_failed and returned.caught is not None:
             self._check_first_errors(returned.caught)
         if returned.trace is None:
             return
-        conflict = self._with_inputs(iteration, actual)
-        if conflict is None and (returned.error is None or not returned.deserves_second_try(self._prepared)):
+        conflict = self._with_inputs(iteration, actual) or self._with_later_files(returned, returned.trace)
+        if conflict is None and not returned.deserves_second_try(self._prepared):
             conflict = self._conflicts.in_iteration(returned.effects, returned.trace)
         if conflict is not None:
-            self._goes_on(conflict)
-        if returned.viewed and returned.trace is not None and not self._has_named_view:
-            self._has_named_view = True
-            messages.say_copied_view(self._line, returned.viewed)
+            self._act_on(conflict)
+
+    def _after_refusal(self, returned: Returned, reason: Reason) -> None:
+        if reason.cause is Cause.FILES:
+            self._act_on(Conflict(reason))
+        elif (deed := self._undo.lasting(returned.effects)) is not None:
+            self._act_on(Conflict(replace(reason, cause=Cause.DEPENDENT), f"it has {deed}"))
+        else:
+            self._go_back(reason, has_begun=True, are_later_valid=True)
+
+    def _with_later_files(self, returned: Returned, trace: Trace) -> Conflict | None:
+        """Check whether an iteration has met a file as a later one has left it."""
+        effects, options = returned.effects, self._prepared.options
+        if effects is None or options.independent:
+            return None
+        paths = [*effects.read, *(path for event, value in trace if event == Event.REMOVAL for path in value[1])]
+        paths += [path for path, effect in effects.changed.items() if not options.threads or effect != Effect.APPENDED]
+        path = self._undo.changed_ahead(paths, set(map(real_path, effects.listed)), self._logbook.log.done)
+        return Conflict(shared_file(path)) if path else None
 
     def _check_first_errors(self, caught: str) -> None:
         """A handler in the loop would hide an error that only the nodes have."""
         dispatcher = self.dispatcher
         assert dispatcher is not None
-        if self._irreversible or self._prepared.options.independent:
+        if self._has_effects or self._prepared.options.independent or self._interrupt is not None:
             return
         for position in range(1, _FIRST_ITERATIONS):
             if position == len(self._returned) and dispatcher.sent:
@@ -477,7 +591,7 @@ class ParallelRun:
             if position < len(self._returned) and self._returned[position].caught != caught:
                 return
         text = f"has caught {caught} in each of its first iterations, and that error may occur only on nodes"
-        self._go_back(Reason(0, text, Cause.CHECK), has_begun=True)
+        self._go_back(Reason(0, text, Cause.CHECK), has_begun=True, is_guess=True)
 
     def _compare_handled(self, returned: Returned, variables: Mapping[str, Any]) -> None:
         """Run an iteration again, and return to the notebook if the error that it has handled does not occur here."""
@@ -486,7 +600,7 @@ class ParallelRun:
         if sys.gettrace() is not None:
             self._run_again(returned, variables)
             text = f"has caught {returned.handled} on a node, and a debugger or coverage prevents the check of that"
-            self._go_back(Reason(0, text, Cause.CLUSTER), has_begun=True, first=iteration)
+            self._go_back(Reason(0, text, Cause.CLUSTER), has_begun=True, first=iteration, is_guess=True)
             return
         with handled_errors(until=returned.handled) as names:
             self._run_again(returned, variables)
@@ -498,28 +612,31 @@ class ParallelRun:
         """Run an iteration that was sent as plain Python, while later ones wait with their results."""
         __tracebackhide__ = True
         assert self.dispatcher is not None
+        self._end_if_interrupted()
         if returned.is_locked_out:  # Other errors are usually the user's own, and should not wait.
             self._collect()
         iteration = self.waiting[0]
         self._returned.popleft()
-        ledger = Observer()
+        number = self._logbook.log.done
+        if returned.effects is not None:
+            self._undo.undo(lambda place: place.iteration == number)
+        ledger = self._turn_observer()
         self._logbook.begin(variables)
         stopwatch = Stopwatch()
         try:
             with ExitStack() as stack:
                 stack.enter_context(self.reader.in_turn(draws_again=True))
                 stack.enter_context(self.early_prints.turn(self._logbook.log.done))
-                if self._has_failed:
-                    stack.enter_context(observing(ledger))
+                stack.enter_context(observing(ledger))
                 self._course.body(variables)()
         except BaseException as error:
             self._add_notes(error)
-            self._name_changed_input(error, returned)
             raise
         self.reader.end_turn()
         self._replayed += 1
         self._logbook.add_time_here(1, *stopwatch.read())
         self._logbook.end()
+        self._check_clash()
         if returned.error is not None:
             reason = reason_for_error(returned.error, self._prepared)
             if reason.variable or returned.is_locked_out:  # Any other error may have been chance.
@@ -529,12 +646,12 @@ class ParallelRun:
         if self._returned and self._returned[0].trace is not None:
             changed = self.reader.reason if self.reader.draws.outdated else None
             if (changed := changed or self._prepared.changed_here(has_run_work=True)) is not None:
-                self._goes_on(Conflict(changed))
+                self._act_on(Conflict(changed))
 
     def _leaves_work(self, is_suspect: bool, can_leave: Callable[[], bool]) -> bool:
         """Return whether the notebook must run the rest of the iteration itself. See `Player.check`."""
         prepared = self._prepared
-        if self._has_warned or prepared.options.independent:
+        if self._doubt is not None or prepared.options.independent:
             return False
         returned = self._playing
         reason = None
@@ -543,7 +660,7 @@ class ParallelRun:
             for path in {*outdated_reads(returned.effects)} - removed:
                 reason = Reason(0, f"reads {short(path)}, which a line in the notebook writes", Cause.DEPENDENT)
         if name := self._player.drawn_since_work():  # The work below this line has not seen that draw.
-            self._goes_on(Conflict(drawn_in_order(f"<{name}>"), _TOO_LATE))
+            self._doubt = _too_late(drawn_in_order(f"<{name}>"))
             return False
         if reason is None and self._calls_in_order:
             reason = self._conflicts.seeded_for_work()
@@ -552,8 +669,9 @@ class ParallelRun:
         if reason is None:
             return False
         is_ahead = any(reason.variable in line.accesses.reads for line in prepared.division.before)
-        if is_ahead or self._irreversible or prepared.division.variables.own_state or not can_leave():
-            self._goes_on(Conflict(reason, self._irreversible or _TOO_LATE))
+        is_final = prepared.context.on_threads or self._undo.lasting(returned.effects)
+        if is_ahead or is_final or prepared.division.variables.own_state or not can_leave():
+            self._doubt = _too_late(reason)
             return False
         self._overtaken = reason
         return True
@@ -574,10 +692,10 @@ class ParallelRun:
         draws = self.reader.draws
         if draws.disturbed:
             self._checks_draws = False
-            self._goes_on(Conflict(drawn_in_order(draws.disturbed), _TOO_LATE))
+            self._act_on(_too_late(drawn_in_order(draws.disturbed)))
         elif draws.outdated and self.waiting:
             self._checks_draws = False
-            self._goes_on(Conflict(drawn_in_order(draws.outdated)))
+            self._act_on(Conflict(drawn_in_order(draws.outdated)))
 
     def _check_notebook(self) -> None:
         """Find out whether the statements in the notebook have changed what the work reads."""
@@ -595,43 +713,69 @@ class ParallelRun:
         # What the lines that ran ahead have changed is not undone.
         is_ahead = any(reason.variable in line.accesses.reads for line in self._prepared.division.before)
         if is_ahead or not is_in_time:
-            self._goes_on(Conflict(reason, _TOO_LATE))
-        elif self.waiting or self._irreversible:
-            self._goes_on(Conflict(reason))
+            self._act_on(_too_late(reason))
+        elif self.waiting:
+            self._act_on(Conflict(reason))
 
     # --- when something is wrong ---
 
-    def _goes_on(self, conflict: Conflict) -> bool:
-        """Act on a conflict. Return whether the results are used all the same."""
+    def _act_on(self, conflict: Conflict) -> None:
+        """Leave the rest of the loop to the notebook. Raises RunError if that would not give Python's results."""
         if conflict.reason.cause is Cause.ITEM and self.reader.source is not None and self.reader.source.keeps_items:
-            conflict = Conflict(conflict.reason, "the code that makes the items has not seen the change")
-        why_not_repeated = conflict.is_too_late or self._irreversible
+            conflict = conflict._replace(is_too_late="the code that makes the items has not seen the change")
         self.learned = conflict.reason
-        if not why_not_repeated:
-            self._go_back(conflict.reason, has_begun=self.dispatcher is not None)
-            if conflict.affects_earlier and not self._has_warned:
-                self._has_warned = True
-                messages.say_earlier_may_differ(self._line, conflict.reason)
-            return False
-        if not self._has_warned:
-            self._has_warned = True
-            messages.say_may_differ(self._line, conflict.reason, why_not_repeated)
         if conflict.is_too_late:
-            self.reason = conflict.reason
-            self.is_explained = True
-        return True
+            self._raise(conflict)
+        if self.dispatcher is not None and self._prepared.context.on_threads:
+            self._collect()
+            if not self._can_repeat_on_threads(conflict.reason):
+                self._raise(Conflict(conflict.reason, _ON_THREADS, affects_earlier=True))
+        self._go_back(conflict.reason, has_begun=self.dispatcher is not None)
+
+    def _can_repeat_on_threads(self, reason: Reason) -> bool:
+        """Whether the work has left the notebook's own objects as they were."""
+        batches = [each.batch for each in self._returned if each.batch is not None]
+        kinds = {kind for batch in batches for _, kind in batch.changed} - {"refused", "shared"}
+        is_unchanged = not kinds and self._prepared.changed_here(has_run_work=True) is None
+        return is_unchanged and reason.cause in (Cause.FILES, Cause.DEPENDENT)
+
+    def _raise(self, conflict: Conflict) -> NoReturn:
+        """End the loop, because its results are doubtful."""
+        __tracebackhide__ = True
+        error = self._error_for(conflict)
+        self._end_if_interrupted()
+        raise error
+
+    def _error_for(self, conflict: Conflict) -> RunError:
+        """Take back what is doubtful, and return the error that says so."""
+        self._has_raised = True
+        self.learned = conflict.reason
+        error = messages.not_repeated(self._line, conflict.reason, conflict.is_too_late, self._prepared.options)
+        if not conflict.affects_earlier:
+            add_note(error, _EARLIER_RESULTS)
+            return error
+        self.has_withdrawn = True
+        self._logbook.withdraw(self._first_number)
+        self._player.missing.clear()
+        add_note(error, "The results of the parallel iterations were discarded")
+        if deleted := self._earlier.withdraw():
+            vars(error)["variables"] = deleted
+            names = ", ".join(map(repr, deleted))
+            add_note(error, f"The loop had changed {names}, so they were moved to sys.last_exc.variables")
+        return error
 
     def _cannot_return(self, returned: Returned, reason: Reason) -> None:
         self.learned = reason
-        if returned.irreversible:
+        if (deed := self._undo.lasting(returned.effects)) is not None:
             raise UnserialisableResultError(
                 f"line {self._line}: the loop {reason.text}. Nothing was repeated, because it has "
-                f"{returned.irreversible}. {messages.remedy_for(reason)}".rstrip()
+                f"{deed}. {messages.remedy_for(reason)}".rstrip()
             )
         self._go_back(reason, has_begun=True, are_later_valid=True)
 
     def _collect(self) -> None:
         """Wait for the batches that have begun. Only their results show what they have done outside."""
+        self._end_if_interrupted()
         self._has_failed = True
         dispatcher = self.dispatcher
         if dispatcher is not None:
@@ -640,20 +784,24 @@ class ParallelRun:
                 self._receive(dispatcher)
 
     def _go_back(
-        self, reason: Reason, *, has_begun: bool, are_later_valid: bool = False, first: Iteration | None = None
+        self,
+        reason: Reason,
+        *,
+        has_begun: bool,
+        are_later_valid: bool = False,
+        is_guess: bool = False,
+        first: Iteration | None = None,
     ) -> None:
-        """Leave the rest of the loop to the notebook. An iteration that cannot be repeated keeps its result.
+        """Leave the rest of the loop to the notebook. Raises RunError if an iteration cannot be repeated.
 
         Args:
             are_later_valid: Whether the cause concerns only one iteration, so that all results are kept.
+            is_guess: Whether nothing is known to be wrong, so that such an iteration keeps its result instead.
             first: The iteration that has just had its turn, if it is the cause.
         """
         self._collect()
-        if (spoiled := spoiled_input(returned.effects for returned in self._returned)) is not None:
-            if not self._has_warned:
-                self._has_warned = self.is_explained = True
-                messages.say_may_differ(self._line, spoiled.reason, spoiled.is_too_late)
-            are_later_valid = True  # Their results are at least as close to Python's as those of a second run.
+        if not are_later_valid:
+            self._discard(reason, is_guess=is_guess)
         first = first or next(iter(self.waiting), None)
         if first is not None and (has_begun or self._replayed) and not self.is_explained:
             self.is_explained = True
@@ -664,14 +812,22 @@ class ParallelRun:
                 self._line, reason, self._prepared.options, item, has_begun=has_begun, is_long=is_long
             )
         self.reason = self.reason or reason
-        for returned in () if are_later_valid else self._returned:
-            if not returned.irreversible:
-                returned.discard()
-            elif not self._has_warned:
-                self._has_warned = True
-                messages.say_kept(self._line, reason, str(returned.irreversible))
         while self._returned and not self._returned[-1].is_needed:
             self._returned.pop()
+
+    def _discard(self, reason: Reason, *, is_guess: bool) -> None:
+        """Forget the results that wait for their turn, and undo their changes of files."""
+        done = self._logbook.log.done
+        deeds = {
+            done + at: deed for at, each in enumerate(self._returned) if (deed := self._undo.lasting(each.effects))
+        }
+        if deeds and not is_guess:
+            lasting = replace(reason, cause=Cause.DEPENDENT) if reason.cause is Cause.CLUSTER else reason
+            self._raise(Conflict(lasting, f"it has {deeds[min(deeds)]}"))
+        for number, returned in enumerate(self._returned, done):
+            if number not in deeds:
+                returned.discard()
+        self._undo.undo(lambda place: place.iteration >= done and place.iteration not in deeds)
 
     def _add_notes(self, error: BaseException) -> None:
         if self.reader.source is not None and (len(self.waiting) > 1 or self.reader.has_ended):
@@ -689,15 +845,7 @@ class ParallelRun:
             place = f"In the iteration with {Batch([variables], False)!r}"
             BaseException.__setattr__(error, "__notes__", [*others, place, offer])
         if len(self.waiting) > 1:
-            later = "Later ones may have had effects, such as changed files"
-            add_note(error, f"The variables hold the results of the earlier iterations. {later}")
-
-    def _name_changed_input(self, error: BaseException, returned: Returned) -> None:
-        """An error does not wait for the later iterations, so only the files can show what they have done."""
-        if returned.error is None or returned.effects is None or len(self.waiting) < 2:
-            return
-        if path := self._conflicts.files.written_ahead(returned.effects):
-            add_note(error, _WRITTEN_AHEAD.format(path=short(path)))
+            add_note(error, f"{_EARLIER_RESULTS}. Later ones may have made new files or sent requests")
 
     def close(self, error: BaseException | None) -> None:
         """Cancel the remaining iterations, and undo what was done ahead for them."""
@@ -706,32 +854,46 @@ class ParallelRun:
         self._logbook.log.in_order_s += self._replay_s + self.reader.source_s
         self._returned.clear()
         self._playing = Returned()
-        self.missing = sorted(self._player.missing - self._namespace.keys())
-        del self._player  # It refers to this run, and the cycle would keep the variables until a garbage collection.
+        self._interrupt = None
+        self._undo.stop()
         try:
-            if self.dispatcher is not None:
-                self.dispatcher.close()
+            with self._contexts:
+                if self.dispatcher is not None:
+                    self.dispatcher.close()
         finally:
-            self._contexts.close()
             self.reader.undo(self.waiting)
-        if self.dispatcher is not None and not isinstance(error, KeyboardInterrupt):
-            self._check_generators_at_end()
+            self._restore_files(keeps_new_files=error is not None and not self._has_raised)
+        if not self._has_raised and (conflict := self._conflict_at_end(error)) is not None:
+            late_error = self._error_for(conflict)
+            self.late_error = late_error if error is None or isinstance(error, Exception) else None
+        self.missing = sorted(self._player.missing - self._namespace.keys())
+        # The player refers to this run, and the cycle would keep the variables until a garbage collection.
+        del self._player, self._earlier
+
+    def _restore_files(self, *, keeps_new_files: bool) -> None:
+        """Undo what the work has changed beyond the place that plain Python has reached."""
+        reached = max(self._reached, Place(self._logbook.log.done))
+        self._undo.undo(lambda place: place >= reached, keeps_new_files=keeps_new_files)
+        self._undo.close()  # Not after an error, because the journal then has the only copy of a file.
+
+    def _conflict_at_end(self, error: BaseException | None) -> Conflict | None:
         if self.reader.overtaken is not None:
-            self._goes_on(Conflict(self.reader.overtaken, "the items have already been read"))
-        if self._unchecked and not self._has_warned and not self.is_explained:
-            self._check_at_end(error)
-
-    def _check_generators_at_end(self) -> None:
+            return Conflict(self.reader.overtaken, "the items have already been read", affects_earlier=True)
+        if self.dispatcher is None or isinstance(error, KeyboardInterrupt):
+            return None
         if self._checks_draws and (name := self.reader.draws.disturbed):
-            self._goes_on(Conflict(drawn_in_order(name), _TOO_LATE))
-        elif self._replayed > 1 and (reason := self._conflicts.seeded_for_work()) is not None:
-            self._goes_on(Conflict(reason, _TOO_LATE))
-
-    def _check_at_end(self, error: BaseException | None) -> None:
+            return _too_late(drawn_in_order(name))
+        if self._replayed > 1 and (reason := self._conflicts.seeded_for_work()) is not None:
+            return _too_late(reason)
         on_threads = self._prepared.context.on_threads
-        reason = self._prepared.changed_here(has_run_work=on_threads)
-        if reason is not None and (on_threads or self._unchecked > 1) and not isinstance(error, KeyboardInterrupt):
-            self._goes_on(Conflict(reason, self._irreversible or _TOO_LATE))
+        is_unchecked = self._unchecked > (0 if on_threads else 1) and not self.is_explained
+        if is_unchecked and (reason := self._prepared.changed_here(has_run_work=on_threads)) is not None:
+            return Conflict(reason, _ON_THREADS, affects_earlier=True) if on_threads else _too_late(reason)
+        return None
+
+
+def _too_late(reason: Reason) -> Conflict:
+    return Conflict(reason, "the dependency was noticed too late", affects_earlier=True)
 
 
 def _cannot_be_sent(error: Exception) -> Reason:
