@@ -45,6 +45,8 @@ class Hit(Enum):
     NEVER = auto()
     MARKED = auto()
     """Always, but the run says that an input is not tracked."""
+    IF_DECLARED = auto()
+    """Only with `ttl=` or `files=`, by which the user says when the result is outdated. The run marks it too."""
 
 
 class Rule(NamedTuple):
@@ -69,7 +71,7 @@ POLICY = {
     Effect.UPDATED: Rule(Hit.NEVER, can_repeat=False, can_share=False),
     Effect.REMOVED: Rule(Hit.WHILE_GONE, can_repeat=False, can_share=False),
     Effect.DATABASE: Rule(Hit.WHILE_UNCHANGED, can_repeat=False, can_share=False),
-    Effect.PROGRAM: Rule(Hit.MARKED, can_repeat=False, can_share=True),
+    Effect.PROGRAM: Rule(Hit.IF_DECLARED, can_repeat=False, can_share=True),
     Effect.SERVICE: Rule(Hit.MARKED, can_repeat=False, can_share=True),
 }
 

@@ -17,7 +17,8 @@ from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts, variables_of
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import is_of_library, version_of, would_be_library
+from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.libraries import is_of_library, would_be_library
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref, Step, substitute
 from mpreg_lab.workflow.steps.wrappers import contents_of

@@ -158,7 +158,8 @@ makes_generator = _fact("default_rng RandomState Random SystemRandom SeedSequenc
 """By the last name: without an argument, the calls that give other random numbers each time."""
 reads_date = _fact(r".*\.(now|utcnow|today) time\.(time|time_ns|strftime)")
 """Calls that are an input for the cache. Not `perf_counter` and `monotonic`, which only measure durations."""
-reads_date_if_bare = _fact(r"time\.(localtime|gmtime|ctime|asctime)")
+formats_date = _fact(r"time\.(localtime|gmtime|ctime|asctime|strftime)")
+"""These read the clock unless they are given a time."""
 parses_dates = _fact()
 """Calls that read the date if they are given "now" or "today"."""
 

@@ -43,6 +43,8 @@ NOTES = (
     rf"(?:{OWN_PLACE}|<workflow>:[^:\n]+): .*\n(?:\S.*\n)*?  ",
     # What depends on the cache, or on the cells that have run before.
     r"not cached: (?:the step appends to |.* changed while the step ran)",
+    r"not cached: (?:it uses the date or the time|the cache cannot track |it draws from the global )",
+    r"cached, with an input that is not tracked ",
     r"cached, so nothing was appended to ",
     r"The cache had only the result of the whole loop, so ",
     r"not cached: its result has [\d,.]+ MiB",

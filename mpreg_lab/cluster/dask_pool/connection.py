@@ -19,7 +19,7 @@ from distributed.comm.core import connect
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
 from mpreg_lab.node.execution.caller import INLINE_BYTES
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import version_of
 
 from .agent.pipe import Stored
 from .session import Session

@@ -57,7 +57,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.support.loop_thread import LoopThread, node_loops
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.deferred import Deferred
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import version_of
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.workflow.model import Ref, follow
 

@@ -22,7 +22,8 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.system.files import status
 from mpreg_lab.system.processes import start_time_s
-from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports, version_of
+from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.libraries import imported_version, is_library, state_of_imports
 
 _IMPORT_S = 20.0
 _ANSWER_S = 5.0

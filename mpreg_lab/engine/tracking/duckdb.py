@@ -12,6 +12,7 @@ import re
 import sys
 from collections.abc import Callable, Iterator
 from typing import Any
+from weakref import WeakKeyDictionary
 
 from mpreg_lab.support.patches import Define, Patch
 from mpreg_lab.system.paths import SEPARATORS, has_separator
@@ -20,6 +21,7 @@ from mpreg_lab.values.inspection.libraries import imported, module_of
 from mpreg_lab.values.inspection.texts import texts_in
 
 from .hooks import Handler, Origin, path_of, report
+from .ledger import Ledger
 from .observer import Observer
 
 _OF_DUCKDB = ("sql", "query", "execute", "from_query", "read_csv", "read_json", "read_parquet", "from_parquet")
@@ -37,6 +39,11 @@ _TAKE_SQL = (
     *("sql", "query", "from_query", "execute", "executemany", "query_df", "SQLExpression"),
     *("filter", "project", "select", "aggregate", "order", "join", "apply"),  # Expressions can have subqueries.
 )
+_CREATED = re.compile(r"""\bcreate\s+(?:or\s+replace\s+)?(?:table|view)\s+(?:\w+\.)*"?(?!if\b)(\w+)""", re.I)
+_QUERIED = re.compile(r"""\b(?:from|join)\s+(?:\w+\.)*"?(\w+)\b(?![(.])""", re.I)
+_IN_MEMORY = "select table_name from information_schema.tables where table_catalog = 'memory'"
+_made = WeakKeyDictionary[Ledger, set[str]]()
+"""The tables that each call has created in the default connection."""
 _CALL = compile("__function__(*__args__, **__kwargs__)", "<duckdb>", "eval")
 
 
@@ -80,6 +87,8 @@ def _wrapped(name: str, handler: Handler, original: Callable[..., Any]) -> Calla
     def wrapper(*args: Any, **kwargs: Any) -> Any:
         caller = sys._getframe(1)
         report(handler, caller, (*args, *kwargs.values()))
+        if name in _TAKE_SQL and "connection" not in kwargs:  # A function of the module, and no method.
+            report(_on_default_connection, caller, args)
         # DuckDB looks for the tables of a query among the variables of the calling frame.
         variables = {**caller.f_locals, "__function__": original, "__args__": args, "__kwargs__": kwargs}
         result = eval(_CALL, caller.f_globals, variables)  # noqa: S307 - the code is a constant
@@ -121,6 +130,19 @@ def on_query(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
         for path in {*_paths_in(parameters), *texts_in(parameters)}:
             if _is_source(path, is_expected=is_expected and (has_separator(path) or "." in path)):
                 ledger.read_all(path, own=True)
+
+
+def _on_default_connection(ledger: Observer, _: Origin, values: tuple[Any, ...]) -> None:
+    """Note the tables that a cached call has from other calls. Nothing tells from which files they were made."""
+    if not isinstance(ledger, Ledger) or not values or type(query := values[0]) is not str:
+        return
+    made = _made.setdefault(ledger, set())
+    made.update(map(str.lower, _CREATED.findall(query)))
+    if named := set(map(str.lower, _QUERIED.findall(query))) - made:
+        with sys.modules["duckdb"].cursor() as cursor:
+            tables = cursor.execute(_IN_MEMORY).fetchall()
+        for table in sorted(named.intersection(name.lower() for (name,) in tables)):
+            ledger.untracked[f"the table {table} in the default connection of DuckDB"] = None
 
 
 def _on_views(ledger: Observer, origin: Origin, connection: Any) -> None:

@@ -115,7 +115,7 @@ class Ledger(Observer):
 
     def reach(self, effect: Effect) -> None:
         super().reach(effect)
-        if POLICY[effect].hit is Hit.MARKED:
+        if POLICY[effect].hit in (Hit.MARKED, Hit.IF_DECLARED):
             self.untracked[_SOURCES[effect]] = None
 
     def read_all(self, path: str, *, own: bool = False) -> None:

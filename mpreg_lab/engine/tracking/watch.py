@@ -16,7 +16,7 @@ from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.support.patches import Patches
 from mpreg_lab.system.paths import NATIVE_TESTS
-from mpreg_lab.values.comparing.library_names import library_names
+from mpreg_lab.values.comparing.library_names import Use, library_names, own_functions
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -29,7 +29,7 @@ from .network_errors import stop_watching_requests, watch_requests
 from .observer import Observer
 from .path_tests import PathTests, path_tests_in
 from .services import Reach, ServiceWatch, reach_of
-from .unseen import native_readers, unseen_inputs
+from .unseen import DATE, asks_for_date, native_readers, uses_clock
 
 _OBSERVED_IN_PYTHON = sys.stdlib_module_names - {"ctypes", "_ctypes", "dbm", "shelve"}
 patches = Patches(hooks.PATCHES | native.PATCHES | duckdb.PATCHES)
@@ -51,7 +51,7 @@ class _OfCode:
 
     Attributes:
         native_tests: The tests of paths that were imported by their names, and are therefore not replaced.
-        unseen: The inputs that are not tracked, unless the arguments name more.
+        uses_date: Whether the result can depend on the date or the time, whatever the arguments are.
     """
 
     def __init__(self, parts: Parts) -> None:
@@ -63,7 +63,7 @@ class _OfCode:
         self.named = [each for each in everything if not each.is_empty]
         self.words = [text for each in everything for text in each.words]
         self.uses = library_names(parts)
-        self.unseen = unseen_inputs(self.uses, self.words)
+        self.uses_date = uses_clock(parts) or asks_for_date(self.uses, self.words)
         self.path_tests = path_tests_in(codes, self.uses)
         self.reach = reach_of(parts, self.uses)
         self.native_readers = native_readers(self.uses) + duckdb.bypasses(parts)
@@ -122,10 +122,9 @@ class FileWatch:
             ledger.lose_sight()
         for name in of_code.native_tests:
             ledger.untracked[f"what it tests with {name} instead of os.path.{name}"] = None
-        unseen = of_code.unseen
-        if words := [text for each in self._arguments for text in each.words]:
-            unseen = unseen_inputs(of_code.uses, words + of_code.words)
-        ledger.untracked.update(dict.fromkeys(unseen))
+        words = [text for each in self._arguments for text in each.words]
+        if of_code.uses_date or asks_for_date(of_code.uses, words):
+            ledger.untracked[DATE] = None
         ledger.path_tests = of_code.path_tests
         self._services = ServiceWatch(of_code.reach)
         self._services.look()
@@ -202,8 +201,23 @@ def _can_read_unseen(parts: Parts, codes: list[CodeType]) -> bool:
 
 
 def _own_code(parts: Parts) -> list[CodeType]:
-    functions = [each for each in parts.references if type(each) is FunctionType]
-    return [each.__code__ for each in functions if not is_library(each.__globals__.get("__name__"))]
+    return [each.__code__ for each in own_functions(parts)]
+
+
+def only_times_itself(parts: Parts) -> bool:
+    """Whether a call names a function of the clock, and its code shows no use of the date or the time."""
+    return not _known(parts).uses_date and any(catalog.reads_date(name) for name, _ in uses_of(parts))
+
+
+def uses_of(parts: Parts) -> set[Use]:
+    """Return the `library_names` of a call. They are read once for all calls of a loop."""
+    return _known(parts).uses
+
+
+def _known(parts: Parts) -> _OfCode:
+    if (found := _of_code.get(parts)) is None:
+        found = _of_code[parts] = _OfCode(parts)
+    return found
 
 
 def path_tests_of(parts: Parts) -> PathTests:

@@ -8,6 +8,9 @@ import msgspec
 
 from mpreg_lab.protocol.file_states import FileState
 
+INSTALLATION = "<installation>"
+"""The entry of `About.libraries` with the `installation_of` the libraries that the call uses."""
+
 
 class About(msgspec.Struct, frozen=True, tag="result 7"):
     """JSON in a further part after the buffers of a result. Formats that are not known count as missing.

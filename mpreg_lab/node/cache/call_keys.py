@@ -33,7 +33,7 @@ from mpreg_lab.values.comparing.hashing import digest_of
 from mpreg_lab.values.comparing.indirect_parts import add_indirect, names_in_arguments
 from mpreg_lab.values.comparing.parts import CODE, DEFAULTS, NAMES, Part, Parts
 from mpreg_lab.values.comparing.variables import Variable
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import version_of
 from mpreg_lab.values.packing import arriving_classes
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Ref, follow, substitute

@@ -14,7 +14,7 @@ from msgspec.structs import replace
 
 from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
 from mpreg_lab.engine.tracking.sqlite_rows import digest_of_rows
-from mpreg_lab.engine.tracking.unseen import CLOCK
+from mpreg_lab.engine.tracking.unseen import CLOCK, DATE
 from mpreg_lab.protocol.file_states import Observed
 from mpreg_lab.protocol.lookups import EarlierWrite
 from mpreg_lab.workflow.cache_notes import CacheNote
@@ -28,7 +28,7 @@ AFTER_ALL = 1e18
 _MOST_WRITES = 8
 """More are merged, so that the call below a large fan-out stays small."""
 _ANY_FILE, _MANY_FILES = "", "*"
-_NO_FILES = frozenset((CLOCK, NETWORK))
+_NO_FILES = frozenset((CLOCK, DATE, NETWORK))
 Disturbed = Mapping[int, tuple[str, ...]]
 """`Observed.disturbed` by the keys of steps."""
 

@@ -20,9 +20,10 @@ from mpreg_lab.engine.figures import painter
 from mpreg_lab.engine.output import Printed
 from mpreg_lab.engine.tracking import FileWatch, file_changes
 from mpreg_lab.engine.tracking.appends import end_of, was_rewritten
+from mpreg_lab.engine.tracking.ledger import NETWORK
 from mpreg_lab.engine.tracking.named import Named
 from mpreg_lab.errors import MpregError, NotCachedError
-from mpreg_lab.node.cache.about import UP_TO_1_4, About, AboutWithOutput
+from mpreg_lab.node.cache.about import INSTALLATION, UP_TO_1_4, About, AboutWithOutput
 from mpreg_lab.node.cache.cache import Answer, Cache
 from mpreg_lab.node.cache.cached_results import loading_for, pack_result, unpack_result
 from mpreg_lab.node.cache.call_keys import (
@@ -37,6 +38,7 @@ from mpreg_lab.node.cache.draws import key_of_draw
 from mpreg_lab.node.cache.earlier_keys import EarlierKey, KeyInputs, earlier_keys
 from mpreg_lab.node.cache.earlier_results import may_be_wrong
 from mpreg_lab.node.cache.earlier_writes import databases_after, missed_write, without_equal_rows, write_of
+from mpreg_lab.node.cache.untracked import why_not_reused, why_seed_matters
 from mpreg_lab.node.cache.whole_statements import joined, whole_output
 from mpreg_lab.protocol.file_states import FileChange, Observed, readable, unescaped
 from mpreg_lab.protocol.lookups import Lookup
@@ -45,7 +47,7 @@ from mpreg_lab.step_context import release_slot
 from mpreg_lab.types import RunId, StepName
 from mpreg_lab.values.comparing.http_clients import WITH_CERTIFICATES
 from mpreg_lab.values.deferred import Deferred
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import changed_library, installation_of, version_of
 from mpreg_lab.values.payload import CannotTravelError, Packed, Payload
 from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.plan import SENT_FUNCTION, is_expression
@@ -70,6 +72,11 @@ _RERUN = Reason(ReasonKind.REQUESTED, "a rerun started from it")
 _NO_OUTPUT = Notice(NoticeKind.NO_OUTPUT, (), "the result was cached with no output")
 _ABOUT_ONE_RUN = (NoticeKind.COSTLY_COPIES, NoticeKind.IMPORTED_MODULES)
 _ABOUT_STAGES = (NoticeKind.DECLINED_ITEMS, NoticeKind.NOT_CACHED)
+_OLD_REPLY = Notice(
+    NoticeKind.NOT_IN_KEY,
+    (NETWORK,),
+    "cached, with an input that is not tracked (the network): no request was sent again. For newer replies, use ttl=",
+)
 _CERTIFICATES = Notice(
     NoticeKind.NOT_IN_KEY,
     ("TLS certificates",),
@@ -303,6 +310,15 @@ class CachedCall:
             self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
             self._reasons = (Reason(ReasonKind.INPUT, f"it waits for `{awaited}`, which has run again"),)
             return None
+        if why := self._why_not_reused(about.untracked):
+            self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
+            self._reasons = (Reason(ReasonKind.MISSING, whole(f"not cached: {why}")),)
+            return None
+        versions = about.libraries.copy()
+        if library := changed_library(versions.pop(INSTALLATION, "")):
+            self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
+            self._reasons = (Reason(ReasonKind.ENVIRONMENT, f"the version of {library} changed"),)
+            return None
         if isinstance(about, UP_TO_1_4) and may_be_wrong(
             about, self._call, self._function, self._values, parts=self._key.parts, batch=self._batch
         ):
@@ -312,7 +328,7 @@ class CachedCall:
         is_checked = found.size_bytes < _CHECKED_BYTES and type(found) is not Deferred
         try:
             with loading_for(self._key.references):
-                if is_checked or any(version_of(n) != v for n, v in about.libraries.items()):
+                if is_checked or any(version_of(n) != v for n, v in versions.items()):
                     found.value()
                 found = unpack_result(found)
                 if earlier is not None and earlier.has_other_seed and self._may_have_drawn(found):
@@ -330,7 +346,16 @@ class CachedCall:
             self.output = encode(*find(about.output, Findings))
         if about.files and self._is_line():
             self.output += encode(*map(_not_appended, Observed(about.files).appended))
+        if NETWORK in about.untracked and not self._is_line() and not self._caching.only:  # A cell has a header.
+            is_first = _first_to_say(self._job.run, self._caching.batch, _OLD_REPLY).pop("first", False)
+            self.output += encode(_OLD_REPLY) if is_first else ""
         return found
+
+    def _why_not_reused(self, untracked: Collection[str]) -> str:
+        assert self._key is not None
+        why = why_not_reused(untracked, self._caching, self._key.parts)
+        has_own_seed = self._call.seed is not None or self._batch is not None or self._is_line()
+        return why if why or has_own_seed else why_seed_matters(self._key.parts)
 
     def _is_line(self) -> bool:
         """Whether the call belongs to a line of a cell or a job, which stands for a statement of plain Python."""
@@ -389,9 +414,11 @@ class CachedCall:
         changed = self._key.end() or self._changed_argument()
         seen, made = self._watch.result(self._key.filled, self._key.reused), result.fingerprint()
         libraries = {name: version_of(name) for name in made.libraries}
+        if installation := installation_of(self._key.parts.libraries):
+            libraries[INSTALLATION] = installation
         self._about = About(runtime.time(), ran_s, made.digest.hex(), libraries, seen.files, seen.untracked)
         self._disturbed = seen.disturbed
-        self.problem = changed or seen.problem or ""
+        self.problem = changed or seen.problem or self._why_not_reused(seen.untracked)
         if self.problem:
             return
         self._is_observed = True

@@ -9,7 +9,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import ListVersions, VersionsListed
 from mpreg_lab.types import NodeName
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import version_of
 
 from .cluster_peers import ClusterPeers
 

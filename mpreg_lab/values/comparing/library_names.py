@@ -15,6 +15,9 @@ from mpreg_lab.values.inspection.libraries import is_library, module_of
 
 from .parts import Parts
 
+Reference = tuple[str, ...]
+"""A variable, and the attributes that follow it."""
+
 
 class Use(NamedTuple):
     """One mention of a name.
@@ -30,14 +33,23 @@ class Use(NamedTuple):
 
 def library_names(parts: Parts) -> set[Use]:
     """Return what the parts of a call name in libraries. A name can occur in code that does not run."""
+    return passed_names(parts) | {use for function in own_functions(parts) for _, use in named_by(function)}
+
+
+def passed_names(parts: Parts) -> set[Use]:
+    """Return those of them that no code names, such as the function of the call itself."""
     found = {Use(_name_of(part.value)) for part in parts.found if not part.is_variable or isinstance(part.owner, type)}
-    for function in parts.references:
-        if type(function) is FunctionType and not is_library(function.__globals__.get("__name__")):
-            found.update(_named_by(function))
     return {use for use in found if use.name}
 
 
-def _named_by(function: FunctionType) -> Iterator[Use]:
+def own_functions(parts: Parts) -> list[FunctionType]:
+    """Return the functions of the user among the parts of a call."""
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    return [each for each in functions if not is_library(each.__globals__.get("__name__"))]
+
+
+def named_by(function: FunctionType) -> Iterator[tuple[Reference, Use]]:
+    """Yield what a function names in libraries, each with the words of its code."""
     code = function.__code__
     cells = zip(code.co_freevars, function.__closure__ or (), strict=True)
     local = {name: cell.cell_contents for name, cell in cells if cell != CellType()} | (function.__kwdefaults__ or {})
@@ -45,12 +57,13 @@ def _named_by(function: FunctionType) -> Iterator[Use]:
         zip(reversed(code.co_varnames[: code.co_argcount]), reversed(function.__defaults__ or ()), strict=False)
     )
     imports, uses = _uses_in(code)
-    for is_global, variable, path, is_bare in uses:
+    for is_global, variable, written, is_bare in uses:
+        path = written
         value = (function.__globals__ if is_global else local).get(variable)
         while path and type(value) is ModuleType and not is_library(value.__name__):
             value, path = vars(value).get(path[0]), path[1:]
         if root := _name_of(value) or imports.get(variable):
-            yield Use(".".join((root, *path)), is_bare)
+            yield (variable, *written), Use(".".join((root, *path)), is_bare)
 
 
 @functools.lru_cache(4096)

@@ -7,17 +7,13 @@ import importlib.util
 import os
 import re
 import sys
-from collections import defaultdict
 from collections.abc import Collection
 from importlib.machinery import ModuleSpec
 from pathlib import Path
-from typing import Any
 
+from .distributions import all_distributions, distributions_of, requirements_of
 from .library_users import LEAD_EVERYWHERE, LOAD_ANYTHING, library_of
 
-_FOR_DEVELOPERS = re.compile(
-    r"""extra *== *["']([\w-]*[-_])?(test|dev(?!ice)|doc(?!x|ker|uments?\b)|lint|bench|example|build|typ)"""
-)
 _IMPORT = re.compile(r"(?m)^[ \t]*(?:from +(\w+)[\w.]* +import|import +([\w., ]+))")
 _NOT_RUN_BY_IMPORT = re.compile(r'(?m)^(?:def|async|class|if __name__)\b.*\n(?:[ \t)#].*\n|\n)*|^r?"""[\s\S]*?"""')
 
@@ -64,13 +60,8 @@ def _reached_from(package: str) -> frozenset[str]:
 
 
 def _declared_by(package: str, *, optional: bool) -> set[str]:
-    names = set()
-    for distribution in _distributions_of(package).values():
-        for requirement in distribution.requires or ():
-            is_optional = "extra" in requirement.partition(";")[2]
-            if is_optional == optional and not _FOR_DEVELOPERS.search(requirement):
-                names.add(_normalized(requirement))
-    return {other for other, owners in _distributions().items() if not names.isdisjoint(owners)} if names else set()
+    names = {name for each in distributions_of(package).values() for name in requirements_of(each, optional=optional)}
+    return {other for other, owners in all_distributions().items() if not names.isdisjoint(owners)} if names else set()
 
 
 def _imported_by(package: str) -> set[str]:
@@ -78,7 +69,7 @@ def _imported_by(package: str) -> set[str]:
     spec = _spec_of(package)
     if spec is None:
         return set()
-    is_declared = bool(_distributions_of(package))
+    is_declared = bool(distributions_of(package))
     files = {Path(spec.origin)} if spec.origin and spec.origin.endswith(".py") else set()
     if not is_declared:
         files.update(file for folder in spec.submodule_search_locations or () for file in Path(folder).rglob("*.py"))
@@ -109,28 +100,3 @@ def _imports_in(text: str) -> set[str]:
     return {
         library_of(name.strip()) for origin, names in _IMPORT.findall(text) for name in (origin or names).split(",")
     }
-
-
-def _distributions_of(package: str) -> dict[str, Any]:
-    return {} if package in sys.stdlib_module_names else _distributions().get(package, {})
-
-
-@functools.cache
-def _distributions() -> dict[str, dict[str, Any]]:
-    """Return the distributions of each package by their names. `packages_distributions` would take a second."""
-    from importlib import metadata  # The import takes 20 ms.
-
-    found: dict[str, dict[str, Any]] = defaultdict(dict)
-    for distribution in metadata.distributions():
-        about = distribution.read_text("METADATA") or distribution.read_text("PKG-INFO") or ""
-        files = distribution.read_text("RECORD") or ""
-        packages = re.findall(r"\n(\w+)[/.]", f"\n{files}") + (distribution.read_text("top_level.txt") or "").split()
-        if name := re.search(r"(?m)^Name: *(.+)", about):
-            for package in set(packages) - {"__pycache__", "tests"}:
-                found[package].setdefault(_normalized(name[1]), distribution)
-    return found
-
-
-def _normalized(requirement: str) -> str:
-    name = re.split(r"[^\w.-]", requirement)[0]
-    return re.sub(r"[-_.]+", "-", name).lower()

@@ -143,27 +143,3 @@ def imported_version(package: str) -> str:
     """Return the version that an imported library states itself. Empty: it states none."""
     version = getattr(sys.modules.get(package), "__dict__", {}).get("__version__")
     return str(version) if isinstance(version, str) else ""
-
-
-@functools.cache
-def version_of(package: str) -> str:
-    """Return the version of a library without importing it. That of Python for its own modules, empty if unknown."""
-    if package in sys.stdlib_module_names:
-        return sys.version
-    if package == _PACKAGE:
-        return "0.1.0"  # An upgrade keeps cached results. Keys have a format number for changes that affect them.
-    from importlib import metadata  # The import takes 20 ms, and only cache keys need it.
-
-    try:
-        return metadata.version(package)
-    except metadata.PackageNotFoundError, ValueError:
-        pass
-    # Its distribution has another name, such as scikit-learn. `packages_distributions` would take a second.
-    starts = f"\n{package}/", f"\n{package}."
-    found = [
-        distribution.version
-        for distribution in metadata.distributions()
-        if any(map(f"\n{distribution.read_text('RECORD')}".__contains__, starts))
-    ]
-    # A distribution is found twice if another thread adds to `sys.meta_path` meanwhile.
-    return " ".join(sorted(set(found)))

@@ -151,7 +151,7 @@ def fit(shop):
 
 
 def stamped():
-    return time.time()
+    return time.monotonic()
 
 
 def test_a_fan_out_has_one_line_with_the_part_that_differs_and_sleep_is_not_the_clock(cluster):

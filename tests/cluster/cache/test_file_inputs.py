@@ -88,13 +88,13 @@ def convert(source, target):
 def test_a_program_that_overwrites_its_own_output_runs_once_for_each_edit(cluster):
     cluster.register(convert)
     for target in ("report.txt", "site"):
-        step = Step("made", "convert", ["a.csv", target], cache=True)
+        step = Step("made", "convert", ["a.csv", target], cache=True, cache_ttl_s=600)
         run(cluster, step)
         Path("a.csv").write_text(f"for {target}")
         assert run(cluster, step)[1] == {"made": "a.csv changed"}
         assert run(cluster, step)[1] == {}
 
-        step = Step("made", "convert", ["b.csv", target], cache=True)
+        step = Step("made", "convert", ["b.csv", target], cache=True, cache_ttl_s=600)
         assert run(cluster, step)[1]
         assert run(cluster, step)[1] == {}
 
@@ -109,8 +109,8 @@ def test_a_program_that_changes_the_output_of_another_step_in_place_is_not_cache
 
 def test_the_header_and_the_dry_run_name_inputs_that_are_not_tracked(cluster):
     cluster.register(lambda: time.time() > 0, name="is_due")
-    workflow = Workflow([Step("due", "is_due", cache=True, cache_files="nofile.*")])
-    mark = "1 step with inputs that are not tracked (the clock; nofile.*, which matches no file)"
+    workflow = Workflow([Step("due", "is_due", cache=True, cache_files="nofile.*", cache_ttl_s=600)])
+    mark = "1 step with inputs that are not tracked (the date or the time; nofile.*, which matches no file)"
 
     assert mark in reasons_line(cluster.run(workflow).record)
     assert mark in reasons_line(cluster.run(workflow).record)

@@ -20,6 +20,7 @@ import pytest
 from duckdb import sql
 
 from mpreg_lab.engine.tracking import file_changes
+from mpreg_lab.engine.tracking.unseen import DATE
 from mpreg_lab.system import paths
 from tests.engine.observing import observe
 
@@ -56,7 +57,7 @@ def test_a_call_that_reads_the_clock_is_marked():
         time.time,
     ]
     others = [time.perf_counter, lambda: time.localtime(0), lambda: pd.Timestamp("2024-01-01"), lambda: "today"]
-    assert [observe(each).untracked for each in readers] == [("the clock",)] * len(readers)
+    assert [observe(each).untracked for each in readers] == [(DATE,)] * len(readers)
     assert [observe(each).untracked for each in others] == [()] * len(others)
 
 
@@ -172,3 +173,13 @@ def test_a_url_is_marked_without_fsspec(monkeypatch):
     assert observe(abs, 1, declared=["memory://a.csv"]).untracked == (
         "memory://a.csv, because fsspec is not installed",
     )
+
+
+def test_a_table_that_another_call_has_left_in_duckdb_is_not_tracked():
+    def make():
+        duckdb.execute("create or replace table left_over as select 1 as x")
+        return duckdb.sql("select x from left_over").fetchall()
+
+    assert observe(make).untracked == observe(make).untracked == ()
+    assert "left_over" in observe(lambda: duckdb.sql("select x from left_over").fetchall()).untracked[0]
+    duckdb.execute("drop table left_over")

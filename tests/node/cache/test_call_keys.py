@@ -21,7 +21,7 @@ import pytest
 from mpreg_lab.node.cache import call_keys
 from mpreg_lab.node.cache.call_keys import NotComparableError, key_of
 from mpreg_lab.protocol.messages import Caching, Call
-from mpreg_lab.values.inspection.libraries import version_of
+from mpreg_lab.values.inspection.distributions import version_of
 from mpreg_lab.values.packing import arriving_classes, code_pickling
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.unpickling import loads

@@ -627,7 +627,7 @@ def test_ids_dates_and_draws_above_a_write_are_new_with_the_cache(notebook):
             execute(notebook, f"a = square(2)\nnew = {value}\nb = square(3)\nstore.save(new)", "--cache")
         first, second = notebook.user_ns["store"].saved[-2:]
         assert first != second, value
-    notebook.run_cell("def timed(n): return datetime.datetime.now() and n", store_history=True)
+    notebook.run_cell("def timed(n): return n, datetime.datetime.now() - datetime.datetime.now()", store_history=True)
     for _ in range(2):
         execute(notebook, "b = timed(3)\nstore.save(b)", "--cache")
     assert notebook.user_ns["run"].record.steps["b"].status == "cached"

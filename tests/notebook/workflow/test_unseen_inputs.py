@@ -1,4 +1,6 @@
-"""A cached line whose files are not all tracked runs again after a write above it. Other lines keep their hits."""
+"""Within its `ttl`, a line with untracked files runs again after a write above it. Other lines keep their hits."""
+
+import re
 
 import pytest
 
@@ -48,6 +50,7 @@ Path("row.py").write_text("import sqlite3; print(*sqlite3.connect('n.db').execut
 def row(*_): return int(subprocess.check_output([sys.executable, "-S", "row.py"]))
 def size(path): return len(Path(path).read_text())
 """
+UNTRACKED = re.compile(r"\b(last|most|show|length|tool|put|row|computed|recall)\([^()]*\)")
 
 
 @pytest.fixture
@@ -59,6 +62,7 @@ def notebook(shell, tmp_path, monkeypatch):
 
 
 def outcome(notebook, text, n, step="found"):
+    text = UNTRACKED.sub(r"\g<0> | cache(ttl=600)", text)  # Otherwise, they would never be hits.
     said(notebook, text.replace("N", str(n)).replace("WORD", "x" * n), "--cache -o run")
     done = notebook.user_ns["run"]
     return done[step], done.record.steps[step].status

@@ -6,7 +6,8 @@ from importlib.machinery import PathFinder
 
 import pytest
 
-from mpreg_lab.values.inspection.libraries import is_library, version_of, would_be_library
+from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.libraries import is_library, would_be_library
 
 
 def test_a_library_that_is_found_twice_has_the_same_version(monkeypatch):
