@@ -764,7 +764,7 @@ class Reader:
             self._effects.compared |= found
 
     def _note_compared(self, sources: list[Value]) -> None:
-        """Note the objects that a call compares with `is`, if it gets them in ways that are copied separately."""
+        """Note the objects that a call compares by identity, if it gets them in ways that are copied separately."""
         compared, self._compared = self._compared, []
         compared += [(self._addressed, self._addressed)] if self._addressed else []
         in_modules, self._of_modules = reach(self._of_modules), set()
@@ -1019,8 +1019,8 @@ class Reader:
                 effects.database_files.add(file)
 
     def _note_file_change(self, change: FileChange, path: ast.expr | None) -> None:
-        if change.effect is Effect.APPENDED and path is not None:
-            change = change._replace(is_own=not change.is_fixed and self.is_of_one_item(path))
+        if path is not None and not change.is_fixed:
+            change = change._replace(is_own=self.is_of_one_item(path))
         if change.effect is not Effect.REPLACED or change.address not in self._missing:
             self._effects.file_changes[change] = None
 
@@ -1057,6 +1057,10 @@ class Reader:
                 self._act(Act.PLOTS)
             elif "random." in each.origin and catalog.of_generator(each.origin):
                 self._act(Act.DRAWS)
+            elif catalog.moves_files(each.origin) or conventions.removes_files(each.origin.rpartition(".")[2]):
+                self._act(Act.WRITES_FILE)  # As in `map(os.remove, paths)`.
+                self._act(Act.REMOVES_FILE)
+                self._note_file_change(FileChange(Effect.REMOVED, GAP), None)
             elif each.origin:
                 self._access(accesses_of_function(each.origin))
             elif each.method:

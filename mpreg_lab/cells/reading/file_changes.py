@@ -22,6 +22,7 @@ from .texts import GAP, beginning_of, files_in, text_of
 _MODE = re.compile(r"[rwax]([bt+]*|[:|]\w*)")
 _CHANGING_MODE = re.compile(r"([wa]|r[bt]?\+)([bt+]*|[:|]\w*)")
 _NO_CONTENT = re.compile(r"touch|symlink|which|disk_usage|get_\w+|ignore_patterns|copy(mode|stat|fileobj)")
+_ALSO_REMOVE = ("os.truncate", "posix.truncate", ".send2trash")
 _PATH_IN_COMMAND = r"""\s*['"]?([^\s'";&|<>]+)"""
 _APPENDS = re.compile(rf"(?:>>|\btee\s+-a\s){_PATH_IN_COMMAND}")
 _REPLACES = re.compile(rf"(?:(?<![>=-])>(?![>=])|\s(?:-o\s|--out(?:put|file)?[\s=])|\btee\s(?!\s*-)){_PATH_IN_COMMAND}")
@@ -61,15 +62,17 @@ def changes_of(call: LibraryCall, acts: Collection[Act]) -> Iterator[tuple[FileC
     if Act.MAKES_FOLDER in acts or conventions.writes_sql(call.name) or _NO_CONTENT.fullmatch(call.name):
         return
     opens = conventions.opens_file(call.name) and any(_CHANGING_MODE.fullmatch(each.text) for each in call.given)
-    if not (opens or Act.WRITES_FILE in acts or Act.REMOVES_FILE in acts or call.exports_file()):
+    # Of a text or a table, `replace` takes more arguments, and its result is used.
+    moves = call.name == "replace" and call.is_unused and len(call.args) == 1 and not call.keywords
+    removes = moves or Act.REMOVES_FILE in acts or call.origin.endswith(_ALSO_REMOVE)
+    if not (opens or removes or Act.WRITES_FILE in acts or call.exports_file()):
         return
     paths = _paths_of(call)
-    if Act.REMOVES_FILE in acts:
+    if removes:
         targets = list(zip((Effect.REMOVED, Effect.REPLACED), paths, strict=False))
     elif catalog.copies_files(call.origin):
         targets = [(Effect.REPLACED, path) for path in paths[1:2]]
     else:
-        # An archive or a store gets named members, whose order does not show.
         appends = may_append(call) and not any(each.text.startswith(("x", "r+")) for each in call.given)
         targets = [(Effect.APPENDED if appends else Effect.REPLACED, path) for path in _written(call, paths)]
     for effect, path in targets:
@@ -82,7 +85,8 @@ def changes_of_command(command: str) -> Iterator[FileChange]:
         for path in pattern.findall(command):
             is_file = GAP in path or "/" in path or files_in([path])
             if is_file and not path.startswith("/dev/"):
-                yield FileChange(effect, _address(re.sub(r"\$\{?\w+\}?", GAP, path)), is_own=GAP in path)
+                address = _address(re.sub(r"\$\{?\w+\}?", GAP, path))
+                yield FileChange(effect, address)
     if _REMOVES.search(command):
         yield FileChange(Effect.REMOVED, GAP)
 

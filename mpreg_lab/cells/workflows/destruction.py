@@ -12,7 +12,8 @@ import ast
 import glob
 import os
 import re
-from collections.abc import Collection, Iterator, Mapping
+import string
+from collections.abc import Collection, Iterator
 from functools import cached_property
 from itertools import islice
 from pathlib import PurePath
@@ -27,7 +28,7 @@ from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import conventions
 from mpreg_lab.values.comparing.object_parts import parts_of
 
-from .flow import Statement
+from .flow import Flow, Statement
 
 _MOST_PATHS = 1000
 """How many parts of its variables are searched for the paths that a statement gets."""
@@ -41,9 +42,9 @@ class Destruction:
         written: The paths that the statements above it write.
     """
 
-    def __init__(self, statement: Statement, namespace: Mapping[str, object], written: Collection[str]) -> None:
+    def __init__(self, statement: Statement, flow: Flow, written: Collection[str]) -> None:
         self._statement, self._effects = statement, statement.effects
-        self._namespace, self._written = namespace, written
+        self._namespace, self._made_here, self._written = flow.namespace, flow.made_here, written
 
     def of_files(self) -> str:
         """Return what it may do to files that exist, such as "remove files". Empty: nothing."""
@@ -51,7 +52,7 @@ class Destruction:
         for change in self._effects.file_changes:
             if change.effect is Effect.REMOVED and change.address not in made:
                 return "remove files"
-            if change.effect is Effect.REPLACED and self._may_exist(change.address):
+            if change.effect is Effect.REPLACED and self._may_exist(change.address, is_own=change.is_own):
                 return f"overwrite {change.address!r}" if change.is_fixed else "overwrite files"
             made |= {change.address} - {GAP}
         return ""
@@ -80,7 +81,8 @@ class Destruction:
         verbs = {re.split(r"\W", text.lstrip().lower(), maxsplit=1)[0] for text in self._texts}
         return "select" not in verbs or any(map(conventions.sql_writes, verbs))
 
-    def _may_exist(self, address: str) -> bool:
+    def _may_exist(self, address: str, *, is_own: bool = False) -> bool:
+        """Whether a path may name a file. If it is an item's own, it contains the text of that item."""
         if any(may_be_equal(address, path) for path in self._written if GAP not in (address, path)):
             return True
         if address == GAP:
@@ -90,7 +92,23 @@ class Destruction:
         patterns = [pattern] if "." in pattern.rpartition("/")[2] else [pattern, f"{pattern}.*"]
         folders = self._folders() if address.startswith(GAP) else [""]
         found = (glob.iglob(os.path.join(glob.escape(each), name)) for each in folders for name in patterns)  # noqa: PTH118, PTH207
-        return any(_has_content(path) for paths in found for path in paths)
+        words = self._item_words if is_own else [""]
+        return any(any(word in path for word in words) and _has_content(path) for paths in found for path in paths)
+
+    @cached_property
+    def _item_words(self) -> list[str]:
+        """What a path has of each item of the loop. An empty text stands for items that are not known."""
+        items: object = None
+        match getattr(getattr(self._statement.node, "value", None), "generators", None):
+            case [ast.comprehension(ast.Name(), ast.Name(name))] if not self._statement.inputs.get(name):
+                items = self._namespace.get(name) if name not in self._made_here else None
+            case [ast.comprehension(ast.Name(), ast.Call(ast.Name("range")))]:
+                return list(string.digits)
+            case [ast.comprehension(ast.Name(), ast.List(written) | ast.Tuple(written))]:
+                items = [getattr(each, "value", None) for each in written]
+        if not isinstance(items, list | tuple | range) or len(items) > _MOST_PATHS:
+            return [""]
+        return [PurePath(str(each)).stem if isinstance(each, int | str | PurePath) else "" for each in items]
 
     def _has_unknown_paths(self) -> bool:
         """Whether its paths can come from a step or from a listing."""

@@ -54,7 +54,7 @@ def _judge(statement: Statement, flow: Flow, table: str, written: Collection[str
         statement.is_block = True
         statement.dependence = shared or f"may change {statement.changed_globals[0]!r}"
     else:
-        destruction = Destruction(statement, flow.namespace, written)
+        destruction = Destruction(statement, flow, written)
         statement.in_turn = _shared_file(statement) or destruction.of_rows() or _shared_on_threads(statement, flow)
         if not statement.in_turn and (words := destruction.of_files()):
             statement.in_turn, statement.only_waits_to_destroy = f"may {words}", True

@@ -138,7 +138,7 @@ def _follow_checks(flow: Flow) -> None:
         if checks and _writes(footprint(each)):
             others = [other for other in checks if not _are_peers(footprint(other), footprint(each))]
             _wait_for_checks(each, others, earlier, flow)
-        destruction = Destruction(each, flow.namespace, written)
+        destruction = Destruction(each, flow, written)
         if (position or _is_side_by_side(each)) and (words := destruction.of_rows() or destruction.of_files()):
             each.is_block |= _is_side_by_side(each)
             if each.stated != ():

@@ -106,6 +106,10 @@ def archive(path):
     shutil.move(path, "archive")
 
 
+def publish(path):
+    path.replace(path.parent)
+
+
 def with_temporary_folder(n):
     folder = tempfile.mkdtemp()
     write(os.path.join(folder, "part.txt"))
@@ -210,12 +214,15 @@ WAYS = {
     ("ingest(x)", "old"): "in turn",
     ("same(ingest(x))", "old"): "in turn",
     ("archive(x)", "old"): "in turn",
+    ("publish(Path(x))", "old"): "in turn",
     ("sql(f'insert into t values ({x})')", "numbers"): "in turn",
     ("solve(x)", "numbers"): "in turn",
     ("program(f'rm {x}')", "old"): "in turn",
     ("program(f'echo {x} >> all.txt')", "numbers"): "in turn",
     ("program(f'python sim.py {x}')", "numbers"): "in turn",
     ("write(x)", "fresh"): "parallel",
+    ("write(f'old/{x}.txt')", "['north', 'south']"): "parallel",
+    ("write(f'{x}.py')", "range(3)"): "parallel",
     ("write(f'new/{x}.txt')", "numbers"): "parallel",
     ("write_once(x)", "old"): "parallel",
     ("convert(x)", "old"): "parallel",
@@ -271,6 +278,8 @@ WAITS = {
     "a = invert(0)\nsql('delete from inbox')": True,
     "a = invert(0)\nprogram('rm -r old')": True,
     "a = invert(0)\nb = [write(path) | retries(1) for path in old]": True,
+    "a = invert(0)\nb = list(map(os.remove, old))": True,
+    "paths = ['old/0.txt']\na = invert(0)\nb = [write(path) for path in paths]": True,
     "add_line(1)\nadd_line(2)": True,
     "a = invert(0)\nwrite('new/0.txt')": False,
     "a = invert(0)\nwrite('old/0.txt') | after()": False,
