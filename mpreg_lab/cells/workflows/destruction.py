@@ -48,7 +48,7 @@ class Destruction:
 
     def of_files(self) -> str:
         """Return what it may do to files that exist, such as "remove files". Empty: nothing."""
-        made: set[str] = set()
+        made = set(self._effects.database_files) - {GAP} if self._effects.own_databases.get("") else set[str]()
         for change in self._effects.file_changes:
             if change.effect is Effect.REMOVED and change.address not in made:
                 return "remove files"

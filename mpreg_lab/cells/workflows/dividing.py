@@ -158,6 +158,8 @@ class Division:
                 leaves_behind
                 # If its value could not be sent, it would have to run again.
                 or (accumulates(step) and any(map(str.isidentifier, step.outputs)))
+                # If an item failed, the notebook's list would lack the items before it.
+                or (step.written.loop is not None and not of_notebook.isdisjoint(step.changed))
                 or flow.calls_async(step)
                 or not shared_acts.isdisjoint(step.effects.acts)
                 or any(_has_identity(values[name]) for name in of_notebook & attached)

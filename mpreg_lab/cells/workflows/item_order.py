@@ -21,6 +21,7 @@ from mpreg_lab.cells.reading.objects import Place, defines
 from mpreg_lab.cells.reading.scripts import changes_of_script
 from mpreg_lab.cells.reading.texts import files_in
 from mpreg_lab.effects import Effect
+from mpreg_lab.libraries import conventions
 
 from .destruction import Destruction, shared_change
 from .flow import Flow, Statement
@@ -40,6 +41,8 @@ def order_items(flow: Flow) -> None:
 
 def _judge(statement: Statement, flow: Flow, table: str, written: Collection[str]) -> None:
     path = file_of_all_items(statement)
+    if path and statement.expects_order and _only_gets_header(statement, path):
+        path = ""
     shared = f"read and write {path!r}" if path else f"read and write the table {table!r}" if table else ""
     if not statement.expects_order:
         # With a limit, the author has chosen how many may overlap.
@@ -59,6 +62,17 @@ def _judge(statement: Statement, flow: Flow, table: str, written: Collection[str
         if not statement.in_turn and (words := destruction.of_files()):
             statement.in_turn, statement.only_waits_to_destroy = f"may {words}", True
         statement.expects_order = not statement.in_turn  # Nodes need not watch for a race then.
+
+
+def _only_gets_header(statement: Statement, path: str) -> bool:
+    """Whether the items only append to a file after testing for it. Each can then be cached, as steps in turn.
+
+    Caches have a `for` that fills a table of results in this way as one step, so it stays one.
+    """
+    effects = statement.effects
+    uses = [each for each in (*effects.paths, *effects.accesses) if each.address == path]
+    only_appends = all(conventions.tests_file(each.verb) or (each.appends and each.writes) for each in uses)
+    return only_appends and (statement.written.loop is None or bool(conventions.is_log_file(path.lower())))
 
 
 def _shared_file(statement: Statement) -> str:

@@ -323,6 +323,18 @@ def test_a_failure_leaves_the_files_of_later_items_and_lines(text):
     assert Path(old[1]).exists()
 
 
+@pytest.mark.parametrize("items", ["numbers = [1, 2, 3]", "numbers = same(1, 2, 3)"])
+def test_stages_with_options_do_not_race_for_a_table(items):
+    sql("create table stock as select 9 as n")
+    text = f"{items}\nfor n in numbers:\n    sold = sell(n) | retries(1)\n    last = sold"
+    with LocalCluster(2) as cluster:
+        cluster.register(same)
+        done = cluster.run(parse_workflow(text, globals()).workflow)
+
+    assert done.workflow.step("each sold[2]").after == ("each sold[1]",)
+    assert sql("select n from stock") == [(3,)]
+
+
 def test_items_in_turn_can_be_exported():
     text = to_notation(parse_workflow("out = [ingest(path) for path in old]", globals()).workflow)
 

@@ -135,7 +135,6 @@ def test_items_that_only_create_a_missing_file_run_in_parallel_once_it_exists(de
     expected = {
         "if not os.path.exists('a.log'):\n Path('a.log').write_text('')\nreturn open('a.log').read()": "fan-out",
         "p = Path('a.log')\nif p.is_file():\n return p.read_text()\np.write_text('')": "fan-out",
-        "pd.DataFrame().to_csv('a.log', mode='a', header=not os.path.exists('a.log'))": "whole",
         "p = Path('a.log')\nif not p.exists():\n p.write_text('')\np.write_text(p.read_text() + 'x')": "whole",
         "p = Path('a.log')\nif p.exists():\n k = p.read_text()\np.open('a').write(k)": "whole",
     }

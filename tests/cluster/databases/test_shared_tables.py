@@ -24,10 +24,6 @@ PARALLEL = [
     "%%mpreg_parallel --always --threads\nout = [WORK(n) for n in range(4)]",
     "%%mpreg_parallel --always\nout = orders.apply(WORK)",
     "%%mpreg_parallel --always\ndef twice():\n    for n in range(4):\n        WORK(n)\ntwice(), twice();",
-    f"%%mpreg_workflow --plain\n{LOOP}",
-    "%%mpreg_workflow --plain\nout = [WORK(n) | retries(1) for n in range(4)]",
-    "%%mpreg_workflow --plain\nfor n in range(4):\n    left = WORK(n) | retries(1)\n    print(left + 1)",
-    "mpreg_lab.parse_workflow('out = [WORK(n) for n in range(4)]', globals());",
     "mpreg_lab.parallel_map(WORK, range(4));",
     "list(cluster.map(lambda n: WORK(n), range(4)));",
     "cluster.apply(orders, WORK);",
@@ -35,7 +31,10 @@ PARALLEL = [
 IN_ORDER = [
     f"%%mpreg_parallel --always --jobs 1\n{LOOP}",
     "%%mpreg_parallel --always\nout = []\nfor n in range(4):\n    time.sleep(0)\n    out.append(WORK(len(out)))",
-    f"%%mpreg_workflow --plain --assign --jobs 1\n{LOOP}",
+    f"%%mpreg_workflow --plain\n{LOOP}",
+    "%%mpreg_workflow --plain\nout = [WORK(n) for n in range(4)]",
+    "%%mpreg_workflow --plain\nout = [WORK(n) | retries(1) for n in range(4)]",
+    "%%mpreg_workflow --plain\nout = []\nfor n in range(4):\n    left = WORK(n) | retries(1)\n    out += [left]",
     "%%mpreg_workflow --plain --assign\nout = [WORK(n) | limit(1) for n in range(4)]",
     "out = mpreg_lab.parallel_map(WORK, range(4), n_jobs=1)",
 ]
@@ -72,7 +71,7 @@ def test_the_work_may_not_read_what_a_line_in_the_notebook_writes(notebook):
     "cell",
     [
         "%%mpreg_parallel --always\nout = [WORK(n) for n in range(4)]",
-        "%%mpreg_workflow --plain\nout = [WORK(n) for n in range(4)]",
+        "%%mpreg_workflow --plain\nout = [WORK(n) | retries(1) for n in range(4)]",
         "mpreg_lab.parallel_map(WORK, range(4));",
     ],
     ids=["parallel", "workflow", "map"],

@@ -162,13 +162,13 @@ def test_draws_that_were_cached_without_a_seed_are_no_hits_with_one(notebook):
     assert run_cell(notebook, cell, "--cache")["out"] == expected
 
 
-def test_calls_that_draw_below_a_step_that_draws_get_a_warning(notebook):
+def test_calls_that_draw_below_a_step_that_draws_raise(notebook):
     cell = "a = np.random.rand()\nout = np.array([{}(n) for n in months])"
 
     _, drawing = notebook.both_as_workflow(SETUP + DRAWING + SEED, cell.format("noise"))
     _, harmless = notebook.both_as_workflow(SETUP + DRAWING + SEED, cell.format("score"))
 
-    assert ("out of turn" in drawing.said, "out of turn" in harmless.said) == (True, False)
+    assert ("out of turn" in str(drawing.error), harmless.error) == (True, None)
 
 
 @pytest.mark.parametrize(("first", "counted"), [(1, [1, 2, 3]), (2, [2, 2, 3])])
