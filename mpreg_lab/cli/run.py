@@ -232,7 +232,7 @@ def _say_notices(run: Run, *, has_output: bool) -> None:
     """Write the notices to standard error, except those that the parser or the output of the steps has shown."""
     notices = run._take_notices() if has_output else [each for each in run.notices if each.kind != NoticeKind.CODE]
     with suppress(OSError):  # The reader of the log has gone, which is no failure of the job.
-        for notice in notices:
+        for notice in [each for each in notices if each.text != str(run._verdict)]:
             complain(f"warning: {notice.text}")
 
 

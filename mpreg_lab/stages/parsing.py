@@ -19,10 +19,10 @@ from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.earlier_cells import observed_seeds
-from mpreg_lab.workflow.review import NO_LINKS, WARNS, Review, with_review
+from mpreg_lab.workflow.review import NO_LINKS, WARNS, with_review
 from mpreg_lab.workflow.steps.names import normal_name
 
-from .review import find_notices, watched_lines
+from .review import review_of, watched_lines
 from .splitter import Nodes, Splitter
 
 _NODES = Nodes(cannot_receive=lambda _: False, places=lambda _: False, share_files=lambda: True)
@@ -57,11 +57,11 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     if splitter is not None:
         script, lines = splitter.finish(script, lines).build()
     uses = script.outcome.uses
-    uses.drawn_here = draws.last_lines()
+    uses.drawn_here = draws.ended()
     # After the draws of steps on threads, a generator no longer shows its seed.
     uses.seeded = tuple(sorted(observed_seeds().union(uses.seeded)))
     # Not `variables`: that copy would keep the values that the program deletes.
-    review = Review(partial(find_notices, script.outcome, namespace, lines=lines), [*script.outcome.doubts])
+    review = review_of(script.outcome, namespace, [*script.outcome.doubts], lines)
     # No variables are assigned from such a run, so only later lines can tell whether results share objects.
     seen_later = uses.seen_later()
     watched = {

@@ -192,7 +192,7 @@ class Splitter:
                 reason = f"line {plan.verdict.statement.node.lineno} may draw random numbers"
                 lines[step] = replace(lines[step], waits=(*lines[step].waits, reason))
         inner = InnerSteps() if inner_calls is None else inner_calls.made
-        last_draw = max((script.outcome.uses.drawn_here.get(name, 0) for name in inner.generators), default=0)
+        last_draw = max((script.outcome.uses.drawn_here.last_line(name) for name in inner.generators), default=0)
         overtaken = self._overtaken(plans, script) | {line for line in inner.lines.values() if line <= last_draw}
         return SplitCell(script, lines, self._source, plans, overtaken, inner)
 
@@ -229,7 +229,7 @@ class Splitter:
         found = set()
         for plan in plans:
             statement = plan.verdict.statement
-            last_draw = max((drawn_here.get(name, 0) for name in plan.generators), default=0)
+            last_draw = max((drawn_here.last_line(name) for name in plan.generators), default=0)
             if not plan.generators:
                 continue
             groups = self._drawing_later(plan, script).values()

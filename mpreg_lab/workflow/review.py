@@ -29,16 +29,18 @@ def for_cache(watched: tuple[str, ...]) -> tuple[str, ...]:
 
 @dataclass
 class Review:
-    """How a client gets the notices of a run.
+    """How a client judges a run.
 
     Attributes:
         find: Returns the notices for the findings of a `Run` that has ended.
+        judge: Takes the invalid results out of a `Run`, as far as it has come.
         doubts: The warnings about the text, which were shown before the run.
         is_displayed: Whether a cell or a job shows the notices. Otherwise, a wait for the run issues warnings.
         is_open: Whether a cell is waiting for the run, and can still add notices. The store waits for these.
     """
 
     find: Callable[[Any], list[Notice]]
+    judge: Callable[[Any], None]
     doubts: Sequence[str] = ()
     is_displayed: bool = False
     is_open: bool = False

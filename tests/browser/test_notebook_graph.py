@@ -61,7 +61,7 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
 
     assert lab.run_from(6)
     expect(lab.output(7).locator(".mpreg-warning")).to_contain_text("has changed a copy of 'seen'")
-    expect(lab.output(7).locator(".mpreg-header")).to_contain_text("results may differ from plain Python")
+    expect(lab.output(7).locator(".mpreg-header")).to_contain_text("1 warning")
     expect(lab.output(7).locator(".mpreg-head-mark svg")).to_have_class(OUTDATED)
     chart = 'img[alt^="line 3: for depth"]'
     lab.cell(8).scroll_into_view_if_needed()

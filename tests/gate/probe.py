@@ -70,6 +70,7 @@ def begin(folder: str) -> None:
         history.forget_loops()
     if timings := sys.modules.get("mpreg_lab.notebook.in_order.timings"):
         timings.forget_timings()
+    getattr(shell.user_ns.get("_mpreg_cell_names"), "doubted", {}).clear()
     _forget_modules(os.getcwd())  # noqa: PTH109
     os.chdir(folder)
     if has_extension:

@@ -43,7 +43,7 @@ def left_seeds(observed: Observed, failed_line: int | None = None) -> dict[str, 
             for name, kind in findings.others:
                 if kind not in ("seed", "draw") or (kind == "draw" and (name, "seed") in findings.others):
                     continue
-                is_overtaken = observed.uses.drawn_here.get(name, 0) > statements[-1].line
+                is_overtaken = observed.uses.drawn_here.last_line(name) > statements[-1].line
                 if kind == "draw" or is_overtaken or not findings.is_apart or any(s.keeps_seed for s in statements):
                     last[name] = None
                 elif states.get(name) != b"":

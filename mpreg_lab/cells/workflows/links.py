@@ -34,6 +34,7 @@ from mpreg_lab.workflow.steps.blocks import UNPACKS, with_globals
 from mpreg_lab.workflow.steps.containers import find
 from mpreg_lab.workflow.steps.findings import SOMEWHERE, Link, Path, Slot
 
+from .damage import Apart
 from .observed import EARLIER, Observed, Place
 from .uses import Holder, lines_of_step, subject_for
 from .views import copied_view
@@ -83,10 +84,10 @@ class Links:
         """Repaired results that are no variables."""
         self._replaced: dict[int, tuple[Any, Any]] = {}
         """Each copy that has made way for its original, and that original, by the address of the copy."""
-        self._messages: dict[tuple[str, str], str] = {}
+        self._messages: dict[tuple[str, str], Apart] = {}
 
-    def repair(self, deleted: Collection[str]) -> list[str]:
-        """Replace the copies by their originals. Return a message for each pair of variables that stays apart.
+    def repair(self, deleted: Collection[str]) -> list[Apart]:
+        """Replace the copies by their originals. Return each pair of variables that stays apart.
 
         Args:
             deleted: The variables that the cell is about to delete.
@@ -214,7 +215,7 @@ class Links:
         for name, other in self._variables_apart(step, link, place.holder[1]):
             statements = self._observed.statements_of(step)
             with_name = [use for use in statements if name in use.mentions]
-            self._messages[name, other] = copied_view(lines_of_step(with_name or statements), name, other)
+            self._note(step, name, other, copied_view(lines_of_step(with_name or statements), name, other))
         return value
 
     def _may_stay_visible(self, holder: Holder) -> bool:
@@ -231,10 +232,13 @@ class Links:
             pass
         except Exception:  # noqa: BLE001  # Fetching and comparing run code of the values' classes.
             name = self._observed.name_of(("step", holder)) or holder
-            self._messages[name, ""] = (
+            self._note(
+                step,
+                name,
+                "",
                 f"{lines_of_step(self._observed.statements_of(step))}: in Python, {name!r} may share objects with "
                 "other variables. In this cell, the objects are copied, because the earlier value of the variable "
-                "cannot be read. If that matters, run the line in a plain cell"
+                "cannot be read. If that matters, run the line in a plain cell",
             )
 
     def _as_passed_on(self, holder: str, value: Any) -> Any:
@@ -289,12 +293,19 @@ class Links:
 
         return with_results(part_at(self._observed.argument(step, slot), path, resolve))
 
+    def _note(self, step: str, name: str, other: str, text: str, *, misses_change: bool = False) -> None:
+        statements = self._observed.statements_of(step)
+        self._messages[name, other] = Apart(statements[0].line if statements else 0, text, misses_change)
+
     def _name(self, step: str, link: Link, holder: str) -> None:
         for name, other in self._variables_apart(step, link, holder):
-            self._messages[name, other] = (
+            self._note(
+                step,
+                name,
+                other,
                 f"{lines_of_step(self._observed.statements_of(step))}: in Python, {name!r} shares "
                 f"objects with {other!r}. In this cell, the objects are copied, so a later change of one variable "
-                "does not affect the other. If that matters, run the line in a plain cell"
+                "does not affect the other. If that matters, run the line in a plain cell",
             )
 
     def _variables_apart(self, step: str, link: Link, holder: str) -> Iterator[tuple[str, str]]:
@@ -355,10 +366,14 @@ class Links:
         if not apart and is_inside and id(UNSEARCHED) in places:
             apart = self._sharing_with(old, deleted)
         for other in apart:
-            self._messages[name, other] = (
+            self._note(
+                step,
+                name,
+                other,
                 f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
                 f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
-                "would change too. Run the line in a plain cell"
+                "would change too. Run the line in a plain cell",
+                misses_change=True,
             )
 
     def _keep_parts(self, name: str, places: list[tuple[Any, Path | None]], *, is_inside: bool) -> bool:

@@ -3,7 +3,7 @@
     moves = mark(board)        # It changes `board`, but nothing in its code shows that.
     weight = weigh(board)      # Its step has the old board.
 
-Such a change of a value is `Damage`: the cell repeats these lines, or raises. Other findings only get a warning.
+Each is a `Doubt`. A line with options has asked for a node, so the state that it leaves there only gets a warning.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
 from mpreg_lab.workflow.steps.findings import SOMEWHERE, ChangedArgument, Findings, Link
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
+from .damage import Doubt
 from .left_seeds import left_seeds
 from .observed import Observed, Place
-from .uses import Holder, LookUp, Use, subject_for
+from .uses import Holder, Use, subject_for
 
 _ELSEWHERE = "or run the line in a plain cell"
 _AFTERWARDS = ("the run", "the notebook")
@@ -42,40 +42,6 @@ class _Sharing(NamedTuple):
     other: Place
     step: str
     line: int
-
-
-class _Found(NamedTuple):
-    """A lost change.
-
-    Attributes:
-        subject: What has changed. Each gets one warning.
-        changed: The values that lack it. Empty: the results of the cell are valid all the same.
-    """
-
-    subject: str
-    text: str
-    changed: Collection[Holder] = ()
-
-
-class Damage(NamedTuple):
-    """What the lost changes of values have made doubtful in a run.
-
-    Attributes:
-        line: The first line of a step that has changed a copy.
-        subject, text: What it has changed, and the message for that, with a remedy.
-        lost: The groups that have changed copies.
-        stale: The groups that have missed a change, directly or not.
-        look_ups: The lines that have missed one in the notebook, before the run.
-        with_originals: The groups that have changed variables of the notebook itself, as functions on threads do.
-    """
-
-    line: int
-    subject: str
-    text: str
-    lost: frozenset[int]
-    stale: frozenset[int]
-    look_ups: frozenset[int]
-    with_originals: frozenset[int]
 
 
 class LostChanges:
@@ -112,59 +78,7 @@ class LostChanges:
                 elif kind == "figure":
                     self._with_figure.add(observed.group_of(step))
 
-    def notices(self, *, with_damage: bool) -> list[Notice]:
-        """Return one notice for each object, in the order of the lines."""
-        found: dict[str, str] = {}
-        for _, each in self._found():
-            if with_damage or not each.changed:
-                found.setdefault(each.subject, each.text)
-        return [Notice(NoticeKind.LOST_CHANGE, (subject,), text) for subject, text in found.items()]
-
-    def damage(self) -> Damage | None:
-        """Return what must not count, because steps have changed copies. None: all results are valid."""
-        observed, uses = self._observed, self._uses
-        losses = [(observed.statements_of(step)[0], each) for step, each in self._found() if each.changed]
-        if not losses:
-            return None
-        changes: dict[int, set[Holder]] = {}
-        for use, each in losses:
-            changes.setdefault(use.group, set()).update(each.changed)
-        changed: set[Holder] = set()
-        stale: set[int] = set()
-        look_ups: set[int] = set()
-        statements: list[Use | LookUp] = [*uses.statements, *uses.look_ups]
-        for statement in sorted(statements, key=lambda each: each.line):
-            names = {name for kind, name in changed if kind == "variable"}
-            if isinstance(statement, LookUp):
-                if not names.isdisjoint(statement.reads):
-                    look_ups |= statement.lines
-                    changed.update(("variable", name) for name in statement.assigns)
-                continue
-            # No line names the variable of a module or a closure, but any function of the user may read it.
-            may_read = statement.calls_own_code and not observed.variables.keys() >= names
-            if may_read or not (changed.isdisjoint(statement.reads) and names.isdisjoint(statement.names)):
-                stale.add(statement.group)
-            if statement.group in stale or statement.group in changes:
-                changed |= self._with_aliases(changes.get(statement.group, set()) - changed, statement.line)
-                changed.update(("step", step) for step in statement.outputs.values())
-        with_originals = frozenset(
-            use.group
-            for step, findings in observed.findings.items()
-            if any(kind == "value" and not found.has_copies for found in findings for _, kind in found.others)
-            for use in observed.statements_of(step)
-        )
-        use, first = losses[0]
-        groups = frozenset(changes), frozenset(stale)
-        return Damage(
-            use.line,
-            observed.name_of(next(iter(first.changed))) or first.subject,
-            first.text,
-            *groups,
-            frozenset(look_ups),
-            with_originals,
-        )
-
-    def _with_aliases(self, changed: set[Holder], line: int) -> set[Holder]:
+    def with_aliases(self, changed: set[Holder], line: int) -> set[Holder]:
         """Return some values, the variables of the cell that share objects with them, and the results that do."""
         named = {name for use in self._uses.statements for name in use.names}
         named.update(name for each in self._uses.look_ups for name in each.reads)
@@ -179,8 +93,8 @@ class LostChanges:
         known = [other for other in others if other != name and other in variables] if name in variables else []
         return [other for other in known if share_objects(variables[name], variables[other])]
 
-    def _found(self) -> Iterator[tuple[str, _Found]]:
-        """Yield the lost changes in the order of the lines, each with its step."""
+    def doubts(self) -> Iterator[Doubt]:
+        """Yield the lost changes in the order of the lines."""
         seen: set[tuple[str, Findings]] = set()
         with_last_seed = {seed.step for seed in self._left.values()}
         steps = [step for step in self._observed.findings if self._observed.statements_of(step)]
@@ -193,25 +107,35 @@ class LostChanges:
                     # Plain Python has no result for a function that only the cluster has.
                     is_python = not any(use.calls_registered for use in self._observed.statements_of(step))
                     for each in self._of_findings(step, findings):
-                        yield step, each if is_python else each._replace(changed=())
+                        yield each if is_python else each._replace(groups=())
 
-    def _of_findings(self, step: str, findings: Findings) -> Iterator[_Found]:
+    def _of_findings(self, step: str, findings: Findings) -> Iterator[Doubt]:
         for changed in findings.arguments:
             yield from self._of_argument(step, changed)
         statements = self._observed.statements_of(step)
+        own = () if self._uses.is_declared(statements[0].group) else [statements[0].group]
         for name, kind in findings.others:
             if kind == "value":
                 text = self._of_global(step, name, has_copies=findings.has_copies)
+                if text and findings.has_copies and self._needs_global(statements, name):
+                    yield self._changed_copy(step, name, text, [("variable", name)])
+                elif text:
+                    reason = f"its function has not changed {name!r} in its turn"
+                    yield Doubt(() if findings.has_copies else own, name, text, reason, [("variable", name)])
             elif kind in ("seed", "draw", _MOVED):
-                text = self._of_generator(step, name, kind, is_apart=findings.is_apart)
+                if text := self._of_generator(step, name, kind, is_apart=findings.is_apart):
+                    reason = f"its step has used the global generator of {name} out of turn"
+                    yield Doubt(own, f"<{name}>", text, reason, is_of_draws=True)
             elif kind == "setting":
-                text = self._of_setting(statements, name, is_apart=findings.is_apart)
+                yield from self._of_setting(statements, name, own, is_apart=findings.is_apart)
             else:
-                text = self._of_figure(statements)
-            if text and kind == "value" and findings.has_copies and self._needs_global(statements, name):
-                yield _Found(name, text, [("variable", name)])
-            elif text:
-                yield _Found(name if kind == "value" else f"<{name}>", text)
+                yield from self._of_figure(statements, own)
+
+    def _changed_copy(self, step: str, subject: str, text: str, changed: Collection[Holder]) -> Doubt:
+        """Return the doubt about a changed copy of some values. Without any, the results are valid all the same."""
+        name = next(filter(None, map(self._observed.name_of, list(changed)[:1])), subject)
+        groups = [self._observed.statements_of(step)[0].group] if changed else []
+        return Doubt(groups, subject, text, f"its step has changed a copy of {name!r}", changed)
 
     def _later(self, statements: list[Use]) -> list[Use]:
         """Return the statements of other steps that follow the first one of a step."""
@@ -221,18 +145,18 @@ class LostChanges:
 
     # --- arguments ---
 
-    def _of_argument(self, step: str, changed: ChangedArgument) -> Iterator[_Found]:
+    def _of_argument(self, step: str, changed: ChangedArgument) -> Iterator[Doubt]:
         observed = self._observed
         statements = observed.statements_of(step)
         foreseen = {name for use in statements for name in use.foreseen}
         is_shared = self._is_shared(step, changed.slot)
         if is_shared and changed.is_generator:
-            return  # The node has warned that all items draw the same numbers.
+            return  # The node has its own doubt, because all items draw the same numbers.
         given = observed.argument(step, changed.slot)
         if type(given) in ITERATORS and id(given) not in self._uses.addresses:
             return  # The line has made it, as in `list(reversed(rows))`. Reading it changes no variable.
         sources = observed.sources(step, changed.slot)
-        entangled = list(self._of_entangled(statements, sources))
+        entangled = list(self._of_entangled(step, sources))
         yield from entangled
         if all(self._names_linked_to(source.holder) <= foreseen for source in sources):
             return  # Each of many lines that fill one dict would follow all its earlier versions.
@@ -261,17 +185,19 @@ class LostChanges:
                 # A cell that assigns nothing leaves the variables of the notebook as they are.
                 is_expected = viewer == "the notebook" and not self._uses.assigns
                 is_valid = is_expected and not self._sharing(name, _names_in(statements))
-                yield _Found(name, text, () if is_valid else affected)
+                yield self._changed_copy(step, name, text, () if is_valid else affected)
 
-    def _of_entangled(self, statements: list[Use], sources: list[Place]) -> Iterator[_Found]:
-        """Warn of a change after `net, optimizer = build()`, where each variable has a copy of their common objects."""
+    def _of_entangled(self, step: str, sources: list[Place]) -> Iterator[Doubt]:
+        """Find a change after `net, optimizer = build()`, where each variable has a copy of their common objects."""
         observed = self._observed
+        statements = observed.statements_of(step)
         for source in sources:
             whole = self._entangled.get(source.holder)
             others = [part for part, of in self._entangled.items() if of == whole and part != source.holder]
             if others:
                 name = observed.name_of(source.holder)
-                yield _Found(
+                yield self._changed_copy(
+                    step,
                     f"<parts of {whole}>",
                     (
                         f"{subject_for(statements)} has changed a copy of {name!r}, which shares objects with "
@@ -363,8 +289,12 @@ class LostChanges:
         variable = name.partition(".")[0]
         if is_client(self._observed.variables.get(variable)):
             return False  # It notes its traffic.
+        if statements[0].is_fan_out and is_generator_class(type(self._observed.variables.get(name))):
+            return True  # Each node repeats the numbers of the others.
         if not any(use.needs_step or use.group in self._uses.placed for use in statements):
-            return True
+            # Outside of cells, nothing reads the variable after the run.
+            has_readers = statements[0].is_fan_out or any(variable in use.names for use in self._later(statements))
+            return self._uses.is_read_afterwards or has_readers
         # The user has asked for a node, which keeps its own variables, such as a model that it loads on first use.
         is_read = any(variable in use.names and not use.needs_step for use in self._later(statements))
         return is_read or bool(self._sharing(variable, _names_in(statements)))
@@ -374,8 +304,6 @@ class LostChanges:
         variable = name.partition(".")[0]
         if any(variable in use.foreseen for use in statements):
             return ""
-        if is_generator_class(type(self._observed.variables.get(name))):
-            return ""  # The notebook has warned of it when it sent the function.
         subject = subject_for([use for use in statements if variable in use.names] or statements)
         if has_copies:
             return (
@@ -409,11 +337,11 @@ class LostChanges:
                 f"{subject_for(statements)} has a cached result that does not follow the seed of {name}, because it "
                 "was computed without that seed. Run the cell without --cache, or clear the cache"
             )
-        if self._observed.steps[step].seed is not None or self._uses.doubts_draws:
+        if self._observed.steps[step].seed is not None:
             return ""
         shows_seed = any(Act.SEEDS in use.acts for use in statements)
         keeps_seed = any(use.keeps_seed for use in statements)
-        is_too_late = self._uses.drawn_here.get(name, 0) > statements[0].line
+        is_too_late = self._uses.drawn_here.last_line(name) > statements[0].line
         if kind == "seed" and (is_too_late or (not keeps_seed and self._loses_seed(step, name, is_apart=is_apart))):
             return (
                 f"{subject_for(statements)} has seeded the global generator of {name} in its step, so later numbers "
@@ -427,7 +355,7 @@ class LostChanges:
             is_seen = draws_later or (kind != "seed" and is_apart and self._uses.assigns)
         else:
             # On a thread, it has used the generator of the notebook, and only the order can differ.
-            is_seen = is_apart or draws_later or len(self._drawing[name]) > 1
+            is_seen = is_apart or draws_later or is_too_late or len(self._drawing[name]) > 1
         if not is_seen:
             return ""
         return (
@@ -447,27 +375,38 @@ class LostChanges:
             return True
         return self._left.get(name) == (step, None)
 
-    def _of_setting(self, statements: list[Use], name: str, *, is_apart: bool) -> str:
+    def _of_setting(self, statements: list[Use], name: str, own: Collection[int], *, is_apart: bool) -> Iterator[Doubt]:
+        later = self._later(statements)
         # The settings of a context end with their step. On a thread, the others reach the notebook, but at any time.
-        if not is_apart and not name.startswith("the settings of") and not self._later(statements):
-            return ""
-        return (
+        if not is_apart and not name.startswith("the settings of") and not later:
+            return
+        text = (
             f"{subject_for(statements)} has changed {name} in its step. Other lines and later cells cannot rely on "
             f"that setting. Set it on a line of its own, {_ELSEWHERE}"
         )
+        if name == "rcParams":
+            later = [use for use in later if use.acts & {Act.PLOTS, Act.MAY_PLOT}]
+        elif name in ("the log handlers", "the level of logging"):
+            later = []
+        elif name == "warnings.filters":
+            own = ()  # It only decides what is shown, which is not worth a second run.
+        reason = f"its step has changed {name}"
+        yield Doubt(own, f"<{name}>", text, reason, stale=[use.group for use in later], concerns_results=bool(later))
 
-    def _of_figure(self, statements: list[Use]) -> str:
+    def _of_figure(self, statements: list[Use], own: Collection[int]) -> Iterator[Doubt]:
         for use in self._later(statements):
             draws_unseen = Act.PLOTS not in use.acts and use.is_expression and use.group in self._with_figure
             if use.needs_figure or draws_unseen:
-                return (
+                text = (
                     f"{subject_for(statements)} has left a figure open, but line {use.line} is another step, and "
                     "cannot draw on that figure. To share the figure, put both lines under one `if True:`. "
                     "Otherwise, call plt.show() between them"
                 )
+                groups = [*own, use.group] if own and not self._uses.is_declared(use.group) else []
+                yield Doubt(groups, "<figure>", text, f"line {use.line} draws on its figure")
+                return
             if Act.PLOTS in use.acts:
-                break
-        return ""
+                return
 
 
 def _names_in(statements: list[Use]) -> set[str]:

@@ -23,11 +23,12 @@ from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import occurrences_in
 from mpreg_lab.workflow.steps.blocks import with_globals
 
+from .damage import Apart
 from .uses import Uses
 
 
-def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any]) -> list[str]:
-    """Replace the functions among the final values of a cell. Return a message for each variable that holds others."""
+def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any]) -> list[Apart]:
+    """Replace the functions among the final values of a cell. Return each variable that holds others."""
     messages = []
     held: set[FunctionType] = set()
     for use in uses.statements:
@@ -35,10 +36,11 @@ def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any
             functions = _functions_inside(values[name], notebook)
             if read := [each for function in functions for each in _reads(function) & use.late_bound]:
                 held.update(functions)
-                messages.append(
+                text = (
                     f"line {use.line}: a function in {name!r} keeps the last value of {min(read)!r}, and does not see "
                     "later changes of that variable. Pass the value as an argument, or run the line in a plain cell"
                 )
+                messages.append(Apart(use.line, text))
     attached: dict[FunctionType, FunctionType] = {}
     for name, value in values.items():
         if not _is_of_step(value, notebook) or value in held:

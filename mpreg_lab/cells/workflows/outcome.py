@@ -5,20 +5,34 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
-from typing import Any
+from typing import Any, NamedTuple
 
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import ParameterValue, Ref, follow, substitute
 from mpreg_lab.workflow.steps.blocks import Missing, set_generators, stayed_in
 from mpreg_lab.workflow.steps.containers import find
 
+from .damage import Apart
 from .uses import Uses
 from .views import View
 
 ResultOf = Callable[[str], Any]
 """Returns the result of a step or fan-out."""
-Linker = Callable[[dict[str, Any], list[str]], list[str]]
-"""Lets the final values share objects, given the deleted names. Returns messages."""
+Linker = Callable[[dict[str, Any], list[str]], list[Apart]]
+"""Lets the final values share objects, given the deleted names. Returns those that stay apart."""
+
+
+class FinalValues(NamedTuple):
+    """The variables that a run gives to its cell.
+
+    Attributes:
+        messages: About the values that have stayed on a node.
+    """
+
+    values: dict[str, Any]
+    deleted: list[str]
+    messages: list[str]
+    apart: list[Apart]
 
 
 @dataclass
@@ -63,11 +77,8 @@ class Outcome:
     doubts: list[str] = field(default_factory=list)
     left_on_nodes: frozenset[str] = frozenset()
 
-    def variables(self, result_of: ResultOf, link: Linker | None = None) -> tuple[dict[str, Any], list[str], list[str]]:
-        """Return the final values, the deleted names, and messages about values that have stayed on a node.
-
-        Variables whose steps have no result are left out.
-        """
+    def variables(self, result_of: ResultOf, link: Linker | None = None) -> FinalValues:
+        """Return the final values. Variables whose steps have no result are left out."""
         result_of = cache(result_of)
         values, messages = dict(self.values), []
         deleted = sorted(self.deleted - self.results.keys() - values.keys())
@@ -91,10 +102,9 @@ class Outcome:
                 deleted.append(name)
         for view in self.views:
             view.restore(values)
-        if link is not None:
-            messages += link(values, deleted)
-        messages += [doubt for view in self.views for doubt in view.doubts(values)]
-        return values, deleted, list(dict.fromkeys(messages))
+        apart = [] if link is None else link(values, deleted)
+        apart += [each for view in self.views for each in view.doubts(values)]
+        return FinalValues(values, deleted, list(dict.fromkeys(messages)), list(dict.fromkeys(apart)))
 
     def with_versions(self, steps: Mapping[str, str]) -> Outcome:
         """Return the outcome at an earlier line, given the step that has each variable there."""

@@ -1,4 +1,4 @@
-"""Warns if two lines, or two items of a loop, have used one file in an order that their code did not ensure."""
+"""Finds the lines, and the items of a loop, that have used one file in an order which their code did not ensure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,9 @@ from mpreg_lab.workflow.record import RunRecord, StepStatus
 from mpreg_lab.workflow.stage_output import steps_in_turn
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.notices import NoticeKind
 
+from .damage import Doubt
 from .logs import has_only_equal_new_lines
 from .uses import Use, Uses, lines_of_step, subject_for
 
@@ -59,42 +61,61 @@ class _Visit:
         return has_changed and self.first_hit_s < earlier.ended_s
 
 
-def overtaking_warnings(
+def file_doubts(
     uses: Uses, findings: Mapping[str, list[Findings]], record: RunRecord, captions: Mapping[str, CellLine]
-) -> Iterator[str]:
-    """Yield one warning for each line that has started too early, and for each loop whose items share a file."""
+) -> Iterator[Doubt]:
+    """Yield one doubt for each line that has started too early, and for each loop whose items share a file."""
     files = _files_of_steps(uses, findings, with_possible_reads=True)
     if all(how == _READ for of_step in files.values() for how in of_step.values()):
         return
+    visits = _visits(uses, files, record)
+
+    def doubt(groups: list[int], path: str, text: str, *, can_repeat: bool) -> Doubt:
+        users = [group for group in visits.get(path, ()) if group > groups[0] and group not in groups]
+        reason = f"{PurePath(path).name!r} was used out of turn"
+        return Doubt(groups, text, text, reason, stale=users, can_repeat=can_repeat, kind=NoticeKind.SHARED_FILE)
+
+    def writes_anew(step: str, path: str) -> bool:
+        """Whether a step is known to have needed no old content of a file. Native code may have updated it."""
+        return {how for each in findings[step] for file, how in each.files if file == path} == {Effect.REPLACED}
+
     # Of the items of a loop, only some may reach the call that names a file.
     of_items = _files_of_steps(uses, findings, with_possible_reads=False)
     for use, path in _files_in_loops(uses, of_items, record, captions):
-        yield (
-            f"line {use.line}: the items of the loop run in parallel, but one has changed {PurePath(path).name!r}, "
-            "and another has used it. The result may differ from that of plain Python. If the items need their "
-            "order, run the loop in a plain cell. Otherwise, give each its own file, or assign a list comprehension"
+        text = (
+            f"line {use.line}: the items of the loop have run in parallel, but one has changed "
+            f"{PurePath(path).name!r}, and another has used it. Give each its own file, or run the loop in a plain cell"
         )
+        steps = sorted([name for name in files if path in files[name] and uses.group_of(name) == use.group], key=_turn)
+        yield doubt([use.group], path, text, can_repeat=any(writes_anew(name, path) for name in steps[:1]))
     for use, path in _unordered_logs(uses, of_items, record, captions):
-        yield (
-            f"line {use.line}: the items of the loop run in parallel, so they have appended to {PurePath(path).name!r} "
-            "in any order. The result may differ from that of plain Python. If the rows need their order, return "
-            "them and write the file below the loop. Otherwise, assign a list comprehension"
+        text = (
+            f"line {use.line}: the items of the loop have run in parallel, so they have appended to "
+            f"{PurePath(path).name!r} in any order. Return the rows, and write the file below the loop"
         )
+        yield doubt([use.group], path, text, can_repeat=False)
     lines: dict[int, list[Use]] = {}
     for use in uses.statements:
         lines.setdefault(use.group, []).append(use)
-    warned = set()
-    for path, visits in _visits(uses, files, record).items():
-        if all(visit.how <= _READ for visit in visits.values()):
+    doubted = set()
+    for path, of_file in visits.items():
+        if all(visit.how <= _READ for visit in of_file.values()):
             continue
-        for first, second in combinations(sorted(visits), 2):
-            if (
-                visits[second].has_overtaken(visits[first])
-                and uses.may_overtake(second, first)
-                and second not in warned
-            ):
-                warned.add(second)
-                yield _warning(lines[first], lines[second], path)
+        for first, second in combinations(sorted(of_file), 2):
+            earlier, later = of_file[first], of_file[second]
+            if later.has_overtaken(earlier) and uses.may_overtake(second, first) and second not in doubted:
+                doubted.add(second)
+                text = _too_early(lines[first], lines[second], path)
+                if later.how <= _READ:
+                    yield doubt([second], path, text, can_repeat=True)
+                else:  # The earlier line may have needed the old content, which is gone.
+                    steps = [name for name in files if path in files[name] and uses.group_of(name) == first]
+                    yield doubt([first, second], path, text, can_repeat=all(writes_anew(name, path) for name in steps))
+
+
+def _turn(step: str) -> float:
+    """Return the position of the item of a step. The rest of a loop comes last."""
+    return math.inf if (line := line_of(step)) == step else int(step[len(line) + 1 : -1])
 
 
 def _files_of_steps(
@@ -276,8 +297,8 @@ def _add_searches(uses: Uses, visits: dict[str, dict[int, _Visit]]) -> None:
                     of_file.update(visits[search] | of_file)
 
 
-def _warning(earlier: Sequence[Use], later: Sequence[Use], path: str) -> str:
-    """Return the warning about two steps, given their statements. An option of one line holds for its whole step."""
+def _too_early(earlier: Sequence[Use], later: Sequence[Use], path: str) -> str:
+    """Return the message about two steps, given their statements. An option of one line holds for its whole step."""
     name = next((name for use in reversed(earlier) for name in use.outputs if name.isidentifier()), None)
     line = later[-1].line
     remedy = f"Add | after({name}) to line {line}"
@@ -285,5 +306,5 @@ def _warning(earlier: Sequence[Use], later: Sequence[Use], path: str) -> str:
         remedy = f"Assign a name in line {earlier[-1].line}, as in `done = ...`, and add | after(done) to line {line}"
     return (
         f"{subject_for(later)} has started before {lines_of_step(earlier)} had ended, but both have used "
-        f"{PurePath(path).name!r}, which was changed. The result may differ from that of plain Python. {remedy}"
+        f"{PurePath(path).name!r}, which was changed. {remedy}"
     )

@@ -4,8 +4,8 @@
     weak = list(nx.bridges(roads))      # The generator cannot leave its node, so the notebook runs this line.
     report = describe(weak)             # a step of a later run
 
-The notebook also runs a line whose step has changed a copy, and those that have missed the change run again: see
-`lost_changes.py`. A comprehension with more items than a workflow has steps is one step of the later run.
+The notebook also runs a line whose step is doubted, and those that have used its values run again: see
+`damage.py`. A comprehension with more items than a workflow has steps is one step of the later run.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import NamedTuple
 
 from mpreg_lab.cells.reading.library_calls import Act
 
-from .lost_changes import Damage
+from .damage import Damage, Doubt
 from .uses import Use, Uses
 
 
@@ -27,7 +27,7 @@ class Progress(NamedTuple):
         started: The groups that have run some of their code.
         unsent: The groups with a value that cannot be sent.
         too_long: The fan-outs with too many items.
-        damage: What lost changes have made doubtful. None: nothing.
+        damage: What doubts have made invalid. None: nothing.
     """
 
     done: Collection[int]
@@ -43,7 +43,8 @@ class Rest(NamedTuple):
     Attributes:
         versions: The step with the latest value of each variable, among the statements that have succeeded.
         reason: Why the notebook runs lines. Empty: it runs none.
-        last_in_notebook: The last line with a value that cannot be sent, or with a lost change. Later ones are steps.
+        last_in_notebook: The last line with a value that cannot be sent, or with a doubt. Later ones are steps.
+        of_steps: The lines above it that are steps nevertheless, because they have options.
         lines: All lines of the statements that are left.
         stale_lines: Those whose arguments must be evaluated again, because they may lack a change.
         whole_lines: The lines of the comprehensions that must be one step.
@@ -53,10 +54,15 @@ class Rest(NamedTuple):
     versions: dict[str, str]
     reason: str
     last_in_notebook: int
+    of_steps: frozenset[int]
     lines: frozenset[int]
     stale_lines: frozenset[int]
     whole_lines: frozenset[int]
     groups: frozenset[int]
+
+    def has_step(self, line: int) -> bool:
+        """Whether one of its lines is a step again."""
+        return line > self.last_in_notebook or line in self.of_steps
 
 
 def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
@@ -68,7 +74,7 @@ def can_leave_to_notebook(uses: Uses, groups: Collection[int]) -> bool:
 
 def rest_of(uses: Uses, progress: Progress) -> Rest | None:
     """Return what remains to do. None: the notebook cannot run it, or it would repeat an effect."""
-    damage = progress.damage or Damage(0, "", "", *[frozenset[int]()] * 4)
+    damage = progress.damage or Damage(0, 0, Doubt((), "", ""))
     kept = set(progress.done) - set(progress.unsent) - damage.lost - damage.stale
     while others := _in_the_way(uses, kept) or _downstream(uses, kept) or _seeded_too_early(uses, kept):
         kept -= others
@@ -78,10 +84,13 @@ def rest_of(uses: Uses, progress: Progress) -> Rest | None:
     if not (here or too_long) or any(use.has_options for use in too_long):
         return None
     repeated = [use for use in left if use.group in progress.started]
-    if not all(use.can_repeat and use.group not in damage.with_originals for use in repeated):
+    if not all(use.can_repeat and use.group not in damage.unrepeatable for use in repeated):
         return None
     boundary = max((max(use.lines) for use in here), default=0)
-    if not can_leave_to_notebook(uses, {use.group for use in left if use.line <= boundary}):
+    above = [use for use in left if use.line <= boundary]
+    # A value that cannot be sent would not reach a step between two lines of the notebook.
+    of_steps = {use.group for use in above if not progress.unsent and not can_leave_to_notebook(uses, [use.group])}
+    if not can_leave_to_notebook(uses, {use.group for use in above} - (of_steps - damage.lost)):
         return None
 
     open_lines = _open_lines(uses, kept) | damage.look_ups
@@ -93,17 +102,12 @@ def rest_of(uses: Uses, progress: Progress) -> Rest | None:
         versions,
         _reason(here, progress),
         boundary,
+        frozenset(line for use in above if use.group in of_steps for line in use.lines),
         frozenset(open_lines),
-        frozenset(line for use in left if _may_have_stale_arguments(use, uses, damage) for line in use.lines),
+        frozenset(line for use in left if use.group in damage.with_stale_arguments for line in use.lines),
         frozenset(use.line for use in too_long),
         frozenset(use.group for use in left),
     )
-
-
-def _may_have_stale_arguments(use: Use, uses: Uses, damage: Damage) -> bool:
-    """Whether plain Python would evaluate an argument of a statement after a lost change. The notebook was earlier."""
-    has_several_calls = use.is_fan_out or any(uses.groups.get(step) == use.group for step in uses.inner_calls)
-    return use.group in damage.stale or (use.group in damage.lost and has_several_calls)
 
 
 def _reason(here: Sequence[Use], progress: Progress) -> str:
@@ -111,7 +115,7 @@ def _reason(here: Sequence[Use], progress: Progress) -> str:
         return ""
     first, damage = here[0], progress.damage
     if damage is not None and first.group in damage.lost:
-        return f"line {first.line} must run once more, because its step has changed a copy of {damage.subject!r}"
+        return f"line {damage.doubted_line} must run once more, because {damage.doubt.reason}"
     if first.group in progress.started:
         return f"line {first.line} must run once more, because its value cannot be sent from the node"
     return f"line {first.line} has an argument that cannot be sent to a node"

@@ -18,6 +18,7 @@ from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
 from mpreg_lab.workflow.steps.names import line_of
 
+from .argument_draws import ArgumentDraws
 from .brief_code import is_brief
 from .flow import Flow, Statement
 from .logs import sizes_of
@@ -118,13 +119,13 @@ class Uses:
         addresses: The variables of the notebook that the statements name, by the addresses of their values.
         last_line: That of the last statement of the cell.
         seeded: The global generators that have a seed.
-        doubts_draws: See `Flow`.
-        drawn_here: The last line that has used each global generator in the notebook, before any step ran.
+        drawn_here: The lines that have used a global generator in the notebook, before any step ran.
         followed: For each group, a bit for each one that it needs or waits for, directly or not. With `after()`, all.
         collected: The steps with the variables in which `for` statements collect results.
         with_files: The groups whose code may use files, each with whether it may change them.
         placed: The groups that the notebook must not run, because they call functions with resources or nodes.
         is_read_afterwards: Whether the user can read all variables afterwards, in the notebook or in the run.
+        are_independent: Whether the user has declared that for all lines, as with `--threads`.
         inner_calls: The steps of the calls inside arguments.
         ordered_stages: The stages of the loops whose authors have not declared the items independent.
     """
@@ -136,8 +137,7 @@ class Uses:
     assigns: bool = False
     last_line: int = 0
     seeded: tuple[str, ...] = ()
-    doubts_draws: bool = False
-    drawn_here: dict[str, int] = field(default_factory=dict)
+    drawn_here: ArgumentDraws = field(default_factory=ArgumentDraws)
     followed: dict[int, int] = field(default_factory=dict)
     with_files: dict[int, bool] = field(default_factory=dict)
     collected: list[str] = field(default_factory=list)
@@ -146,6 +146,12 @@ class Uses:
     inner_calls: set[str] = field(default_factory=set)
     look_ups: list[LookUp] = field(default_factory=list)
     is_read_afterwards: bool = False
+    are_independent: bool = False
+
+    def is_declared(self, group: int) -> bool:
+        """Whether the user has asked for the steps of a group, and so for independent calls, as with an option."""
+        members = (use for use in self.statements if use.group == group)
+        return self.are_independent or group in self.placed or any(use.needs_step for use in members)
 
     def may_overtake(self, later: int, earlier: int) -> bool:
         """Whether a group can start before an earlier one has ended, without its author having asked for that."""
@@ -268,7 +274,7 @@ def uses_of(
         groups: The group of each statement.
         steps: The step of each version, except those that are replaced within their group.
     """
-    uses = Uses(assigns=flow.rules.assigns, doubts_draws=flow.doubts_draws)
+    uses = Uses(assigns=flow.rules.assigns, are_independent=flow.rules.are_independent)
     uses.last_line = max((each.node.lineno for each in (*flow.here, *flow.steps)), default=0)
     uses.variables = {step: version.name for version, step in steps.items()}
     # A function that seeds before it draws does not concern the other lines.

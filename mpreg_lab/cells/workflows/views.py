@@ -12,6 +12,7 @@ from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array, overlap
 
+from .damage import Apart
 from .flow import Flow, Statement
 from .rewriting import only_looks_up
 
@@ -47,14 +48,14 @@ class View:
             if name in parts and self._is_same(parts[name], copy):
                 values.update({alias: parts[name] for alias, value in values.items() if value is copy})
 
-    def doubts(self, values: dict[str, Any]) -> list[str]:
-        """Return a message for each array that has stayed a copy. No node sees the views within one result."""
+    def doubts(self, values: dict[str, Any]) -> list[Apart]:
+        """Return each array that has stayed a copy. No node sees the views within one result."""
         known = self.constants | values
         messages = []
         for name in self.names:
             if is_array(copy := values.get(name)):
                 wholes = [each for each in self.wholes if _is_apart(copy, known.get(each))]
-                messages += [copied_view(f"line {self.line}", name, whole) for whole in wholes[:1]]
+                messages += [Apart(self.line, copied_view(f"line {self.line}", name, whole)) for whole in wholes[:1]]
         return messages
 
     def _parts(self, known: Mapping[str, Any]) -> dict[str, Any]:

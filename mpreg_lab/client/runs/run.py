@@ -29,6 +29,7 @@ from mpreg_lab.errors import (
     NodeLostError,
     RemoteError,
     RunCancelledError,
+    RunError,
     RunFailedError,
     RunNotFinishedError,
     RunTimeoutError,
@@ -73,7 +74,7 @@ from mpreg_lab.workflow.review import Watch
 from mpreg_lab.workflow.scheduling.fallbacks import LeftOutError, fallbacks_for, with_fallbacks
 from mpreg_lab.workflow.stage_output import keys_with_output, output_of, without_later_turns
 from mpreg_lab.workflow.steps.blocks import Missing, stayed_in
-from mpreg_lab.workflow.steps.names import by_name
+from mpreg_lab.workflow.steps.names import by_name, line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind, as_notices
 from mpreg_lab.workflow.steps.output_codec import Figure, encode, find, may_have
 
@@ -150,6 +151,8 @@ class Run(SavedRun):
     """Whether its steps contain a `MovedArgument`."""
     _withdrawn: Mapping[StepName, Exception] = {}
     """The steps whose results its cell has found to be wrong, each with the error that takes their place."""
+    _verdict: RunError | None = None
+    """Why its review has withdrawn results that no cell can make up for."""
     _watch: Watch | None = None
     _review: RunReview | None = None
     _continues: tuple[RunRecord, ...] = ()
@@ -216,6 +219,8 @@ class Run(SavedRun):
         """Evaluates its cell again, with values in place of the stages that compute arguments."""
         if plan.workflow.watch is not None:
             self._use_watch(plan.workflow.watch)
+        if record is not None:
+            self._follow_withdrawals()
         cancel_with_step(self)
 
     @property
@@ -243,6 +248,7 @@ class Run(SavedRun):
 
         While the run is in progress, or if it failed, the results of the steps that have succeeded.
         """
+        self._judged()
         found: dict[str, Any] = {}
         for name in filter(self._is_there, self._returned):
             value = self._arrived.hand_out(name, self._item(name))
@@ -252,6 +258,8 @@ class Run(SavedRun):
 
     def _is_there(self, name: StepName) -> bool:
         """Whether a step has a result, or all steps of a fan-out have."""
+        if name in self._withdrawn:
+            return False
         return name in self._arrived.payloads or all(map(self._has_result, self._steps_of(name)))
 
     def _steps_of(self, name: StepName) -> Sequence[StepName]:
@@ -310,10 +318,14 @@ class Run(SavedRun):
         """The steps and fan-outs in `results`."""
         return self.plan.returns
 
-    def _withdraw(self, names: Sequence[StepName], error: Exception) -> None:
-        """Hand out an error in place of the results of some steps and fan-outs."""
-        self._withdrawn = dict.fromkeys(names, error)
-        for name in names:
+    def _follow_withdrawals(self) -> None:
+        """Hand out errors in place of the results that the notices of the record call invalid."""
+        notices = [each for each in self.record.notices if each.kind == NoticeKind.WITHDRAWN]
+        errors = {line: RunError(notice.text) for notice in notices for line in notice.values}
+        names = [*self.record.table.names, *(group.name for group in self.record.groups)] if errors else []
+        found = {name: errors.get(name) or errors.get(line_of(name)) for name in names}
+        self._withdrawn = {name: error for name, error in found.items() if error is not None}
+        for name in self._withdrawn:
             self._arrived.discard(name)
 
     def _has_result(self, step: StepName) -> bool:
@@ -394,6 +406,7 @@ class Run(SavedRun):
         """Like `run[name]`, but with the placeholders of a cell's steps."""
         if isinstance(name, str) and name in self.constants:
             return self.constants[name]
+        self._judged()
         if not isinstance(name, tuple):
             name = self.record.known(name)
         return self._arrived.hand_out(name, self._item(name))
@@ -409,7 +422,7 @@ class Run(SavedRun):
         return self._result(StepName(name))
 
     def _result(self, name: StepName) -> Any:
-        if name not in self._arrived.payloads:
+        if name not in self._arrived.payloads or name in self._withdrawn:
             self._check_result(name)
             self._arrived.payloads[name] = self._replacement(self._plan.keys[name]) or self._fetch(name)
         return self._arrived.own(name, copy=self.copies_results)
@@ -477,7 +490,7 @@ class Run(SavedRun):
                 if isinstance(error, MpregError) and (message := cell.worded(str(error))) != str(error):
                     error.args = (message, *error.args[1:])
         if len(failed) <= 1:
-            return failed[0] if failed else None
+            return failed[0] if failed else self._judged() if self.done else None
         names = (name_of(self.record, step) if step.startswith("each ") else step for step in errors)
         group = RunFailedError(f"{len(failed)} steps failed: {listed(names, 8)}", failed, run=self)
         if advice := self.advice:
@@ -540,6 +553,12 @@ class Run(SavedRun):
     def _is_settled(self) -> bool:
         """Whether the run has ended, and no cell is about to add notices."""
         return self.done and (self._review is None or not self._review.shared.is_open)
+
+    def _judged(self) -> RunError | None:
+        """Withdraw the results that the findings so far make invalid, and return why. None: there are none."""
+        if self._review is not None and not self._owner.here:
+            self._review.judge(self, has_ended=self.done)
+        return self._verdict
 
     def _complete_notices(self) -> None:
         if self._review is not None and self._is_settled:
@@ -689,6 +708,7 @@ class Run(SavedRun):
             StepNotFinishedError: If the step has not ended.
             Exception: The exception of the step, if it failed.
         """
+        self._judged()
         name = self.record.known(name)
         if (group := self.record.group(name)) is not None:
             return [self.ref(member) for member in self.record.present(group).steps]
@@ -822,6 +842,7 @@ class Run(SavedRun):
         # What was observed about a result holds for as long as that may be reused.
         kept = [each for each in old._still.notices if rerun.earlier or each.kind == NoticeKind.CODE]
         self.record.add_notices(kept)
+        self._follow_withdrawals()
         self._earlier_output = {old.record.table.names[key]: text for key, text in old._whole_output().items()}
         note_functions(self, self.workflow.steps)
         rerun.hand_over(self._origins, self.record)

@@ -19,9 +19,11 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.values.comparing.parts import variables_of
+from mpreg_lab.values.copies import step_warnings
 from mpreg_lab.values.copies.differences import warn_once
 from mpreg_lab.values.inspection.libraries import is_library, is_own_module, module_of
 from mpreg_lab.workflow.steps.attributes import attribute_of
+from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 from mpreg_lab.workflow.steps.wrappers import layers_of, user_function
 
 from .watch import Called, Watch, Work
@@ -53,12 +55,13 @@ def watch_connections(work: Work, called: Called) -> Watch | None:
             _users.setdefault(address, []).append(call)
     try:
         for name, connection, noun in shared:
-            warn_once(
-                connection,
+            text = (
                 f"several steps use the {noun} {name!r} at the same time, so they can mix up each other's data. Open "
                 "one in each step or in a helper with @mpreg_lab.per_thread, guard it with a threading.Lock, or run "
-                "the steps with limit(1)",
+                "the steps with limit(1)"
             )
+            step_warnings.keep_doubt(Notice(NoticeKind.SHARED_CONNECTION, (name,), text))  # It warns only once.
+            warn_once(connection, text)
     except BaseException:  # The warning is an error.
         call.close()
         raise

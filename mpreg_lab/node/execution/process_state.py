@@ -66,7 +66,8 @@ class ProcessState:
         self._own_options: dict[str, Options] = {}
         """The options of pandas that set-ups have set, each with all changed options at that time."""
         self._unread_options: set[str] = set()
-        self._warned: set[Part] = set()
+        self._warned: dict[Part, str] = {}
+        """The latest run that has had a notice about each part."""
         self._lock = runtime.RLock()
         self._restoring = False
         self._path = sys.path = _ImportPath(sys.path, self._note_path)
@@ -316,9 +317,9 @@ class ProcessState:
         return None
 
     def _warn(self, part: Part, by: Attempt, other: Attempt) -> None:
-        if part in self._warned:
+        if self._warned.get(part) == other[0]:
             return
-        self._warned.add(part)
+        self._warned[part] = other[0]
         what = part if isinstance(part, str) else f"the environment variable {os.fsdecode(part)!r}"
         remedy = _REMEDIES.get(part, "Set it in the notebook, or use subprocess.run(..., env=...)")
         warn_of_step(

@@ -18,12 +18,13 @@ from types import ModuleType
 from typing import Any, NamedTuple
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.damage import Apart, Doubt
 from mpreg_lab.cells.workflows.exits import variables_at
 from mpreg_lab.cells.workflows.left_seeds import left_seeds
 from mpreg_lab.cells.workflows.links import Links, with_notebook_functions
 from mpreg_lab.cells.workflows.made_functions import attach_functions, with_original_functions
 from mpreg_lab.cells.workflows.observed import Observed
-from mpreg_lab.cells.workflows.outcome import Linker, Outcome
+from mpreg_lab.cells.workflows.outcome import FinalValues, Linker, Outcome
 from mpreg_lab.cells.workflows.resuming import Rest
 from mpreg_lab.client.blocking import wait
 from mpreg_lab.client.history import Runs
@@ -33,10 +34,10 @@ from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook.earlier_runs import Mentioned, UsedResults, is_refused, item_of, variable_of
 from mpreg_lab.notebook.output.cell_stages import kept_result
-from mpreg_lab.notebook.output.resumption import Resumption, refuse
+from mpreg_lab.notebook.output.resumption import Resumption
 from mpreg_lab.notebook.output.step_output import exit_of, line_of
 from mpreg_lab.stages.draws import Places
-from mpreg_lab.stages.review import final_steps, find_damage, observed_in
+from mpreg_lab.stages.review import NO_CELL_WAITS, final_steps, find_damage, observed_in, refuse
 from mpreg_lab.support.remarks import noting_doubts
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
@@ -59,6 +60,27 @@ _SILENT_S = 5.0
 """A cell that waits longer for a pending name says why."""
 
 
+class DoubtedLines(NamedTuple):
+    """The lines of a cell that the notebook should run itself, for as long as its functions have this code."""
+
+    lines: frozenset[int]
+    reason: str
+    code: frozenset[Any]
+
+
+class _Prepared(NamedTuple):
+    """The values that a run is about to assign.
+
+    Attributes:
+        remote: The names whose values stay on their nodes, each with those that share objects with it.
+        causes: Why some values are missing.
+    """
+
+    final: FinalValues
+    remote: Mapping[str, Collection[str]]
+    causes: list[str]
+
+
 @dataclass
 class BuiltCell:
     """A workflow cell, as its run and its reruns have it in common.
@@ -71,6 +93,7 @@ class BuiltCell:
         uncertain: What it reads after a loop or a branch has assigned it. Its next version needs no value either.
         withheld: Its constants below a failed line, which a rerun can still assign.
         resumption: What its first run leaves to its magic. None: that is not waiting.
+        prepared: Its values, between their check and their assignment.
         reported: The names that it has called unassigned. A rerun by a button would repeat that under another cell.
         own_variables: What it assigns instead of the notebook's, if it is a stretch of a cell with `--no-assign`.
         far_cluster: Its cluster, if its large results stay there until a cell uses them.
@@ -88,6 +111,7 @@ class BuiltCell:
     uncertain: Collection[str] = ()
     withheld: set[str] = field(default_factory=set)
     resumption: Resumption | None = None
+    prepared: _Prepared | None = None
     own_variables: dict[str, Any] | None = None
     far_cluster: weakref.ref[BaseCluster] | None = None
     taken: set[str] = field(default_factory=set)
@@ -214,12 +238,15 @@ class CellNames:
         """The runs with cached results that variables come from. The cache needs them to tell what is outdated."""
         self.pending = PendingNames(variables)
         self.places = Places()
+        self.doubted: dict[tuple[str, bool], DoubtedLines] = {}
         self.lineage = Lineage(partial(log_of, variables))
 
     def add(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that a cell has started."""
         self.lineage.follow(cell.execution, run, cell.outcome)
         self._add(cell, run)
+        if cell.resumption is not None:
+            cell.resumption.doubts_of_values = self._doubts_of_values
 
     def add_values(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that lines have run in the notebook, given the run of the other lines of their cell."""
@@ -343,10 +370,8 @@ class CellNames:
         outcome = source.cell.outcome
         if source.run is not None and self.is_resumed(source.run):
             return set()  # Its magic calls `assign_finished`.
-        if source.run is not None and source.cell.resumption is None:  # No cell waits that could repeat lines.
-            damage = find_damage(outcome, source.cell.own_variables or self._variables, source.run)
-            if damage is not None:
-                terminal.highlight(str(refuse(source.run, outcome.uses, damage)))
+        if source.run is not None and source.cell.resumption is None and (verdict := source.run._judged()):
+            terminal.highlight(str(verdict))  # No cell waits that could raise it.
         if source.run is not None and source.run.status is RunStatus.DONE:
             try:
                 outcome.finish(source.run._stored)
@@ -436,7 +461,7 @@ class CellNames:
 
     def _final_values(
         self, source: _Source, observed: Observed | None, names: Collection[str], causes: list[str]
-    ) -> tuple[dict[str, Any], list[str], list[str]]:
+    ) -> FinalValues:
         """Like `Outcome.variables`, but fetch only some results. `causes` receives why some are missing."""
         run, outcome = source.run, source.cell.outcome
         assert run is not None
@@ -457,15 +482,38 @@ class CellNames:
         skipped = source.reused() & (self.pending.remote.keys() | source.cell.newer)
         results = {name: places for name, places in outcome.results.items() if name in names and name not in skipped}
         wanted = replace(outcome, results=results, deleted=outcome.deleted - (outcome.results.keys() - results.keys()))
-        values, deleted, messages = wanted.variables(result_of, self._linker(source, observed))
+        final = wanted.variables(result_of, self._linker(source, observed))
         outcome.left_on_nodes = wanted.left_on_nodes
-        messages += attach_functions(values, outcome.uses, self._variables)
-        return values, deleted, messages
+        final.apart.extend(attach_functions(final.values, outcome.uses, self._variables))
+        return final
+
+    def _prepare(self, source: _Source, observed: Observed | None) -> _Prepared:
+        """Fetch and link the values that a run assigns."""
+        run, cell = source.run, source.cell
+        assert run is not None
+        far = None if cell.far_cluster is None or exit_of(run) is not None else cell.far_cluster()
+        groups = [] if far is None else names_left_remote(far, run, cell.outcome, observed)
+        remote = {name: group for group in groups for name in group}
+        causes: list[str] = []
+        final = self._final_values(source, observed, cell.outcome.results.keys() - remote, causes)
+        return _Prepared(final, remote, causes)
+
+    def _doubts_of_values(self, run: Run) -> list[Doubt]:
+        """Prepare the variables of a cell that waits, and return the doubts about those that are only copies."""
+        source = next((each for each in self._running if each.run is run), None)
+        if source is None or not source.cell.assigns or run.status is not RunStatus.DONE:
+            return []
+        cell = source.cell
+        names = self if cell.own_variables is None else CellNames(cell.own_variables)
+        prepared = names._prepare(source, observed_in(run, cell.outcome, names._variables))
+        doubts = [doubt for each in prepared.final.apart if (doubt := each.doubt(cell.outcome.uses)).groups]
+        cell.prepared = None if doubts else prepared
+        return doubts
 
     def _linker(self, source: _Source, observed: Observed | None) -> Linker:
         run, outcome = source.run, source.cell.outcome
 
-        def link(values: dict[str, Any], deleted: list[str]) -> list[str]:
+        def link(values: dict[str, Any], deleted: list[str]) -> list[Apart]:
             if run is None or observed is None:
                 return []
             # A result that shares objects with that of an earlier run must get the notebook's own copy of it.
@@ -488,11 +536,13 @@ class CellNames:
         if run is None:
             return set()  # Its statements have run with the variables of the notebook.
         outcome, withheld, reused, newer = cell.outcome, cell.withheld, source.reused(), source.newer
-        far = None if cell.far_cluster is None or exit_of(run) is not None else cell.far_cluster()
-        groups = [] if far is None else names_left_remote(far, run, outcome, observed)
-        remote = {name: group for group in groups for name in group}
-        causes: list[str] = []
-        values, deleted, messages = self._final_values(source, observed, outcome.results.keys() - remote, causes)
+        prepared, cell.prepared = cell.prepared or self._prepare(source, observed), None
+        doubts = [each.doubt(outcome.uses) for each in prepared.final.apart if each.misses_change]
+        if doubts and not run._withdrawn and (damage := find_damage(outcome, self._variables, run, known=doubts)):
+            terminal.highlight(str(refuse(run, outcome.uses, damage, NO_CELL_WAITS)))
+            prepared = self._prepare(source, observed)
+        (values, deleted, messages, apart), remote, causes = prepared
+        messages += [] if run._withdrawn else [each.text for each in apart]
         # Python stops at the first error. If later lines counted, running the cell again would repeat their changes.
         failed = _failed_lines(run)
         if early := self._withhold(source.cell, min(failed, default=None)):
@@ -548,7 +598,8 @@ class CellNames:
         assert run is not None
         causes: list[str] = []
         observed = observed_in(run, source.cell.outcome, self._variables)
-        values, _, messages = self._final_values(source, observed, group, causes)
+        values, _, messages, apart = self._final_values(source, observed, group, causes)
+        messages += [each.text for each in apart]
         names = [name for name in group if name in remote and remote[name].run is run]
         if lost := [name for name in names if name not in values]:
             raise MagicError(

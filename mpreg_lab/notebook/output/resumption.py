@@ -4,19 +4,19 @@ from __future__ import annotations
 
 import math
 import sys
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, redirect_stderr, redirect_stdout, suppress
 from typing import Any, TextIO, cast
 
 from mpreg_lab import runtime
-from mpreg_lab.cells.workflows.lost_changes import Damage
+from mpreg_lab.cells.workflows.damage import Damage, Doubt
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import RunError, UnserialisableArgumentError, UnserialisableResultError
-from mpreg_lab.stages.review import find_damage, has_changed_value
+from mpreg_lab.stages.review import find_damage, findings_of_step, groups_from, may_be_doubted, refuse, withdraw
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.code_pickling import SAME_PYTHON
 from mpreg_lab.workflow.cache_options import every_step
@@ -24,10 +24,8 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, Workflow, follow
 from mpreg_lab.workflow.plan import function_name, map_steps
 from mpreg_lab.workflow.record import RunStatus, StepRecord
 from mpreg_lab.workflow.steps.blocks import REFUSAL, stayed_in
-from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
-from mpreg_lab.workflow.steps.output_codec import Text, decode, find, may_have, unmarked
+from mpreg_lab.workflow.steps.output_codec import Text, decode, unmarked
 from mpreg_lab.workflow.steps.stand_ins import TooManyStepsError, failing_with
 
 _TOO_LONG = TooManyStepsError.__name__
@@ -105,8 +103,9 @@ class Resumption:
 
     Attributes:
         rest: What remains to do, after `decide`. None: nothing, or the cell fails.
-        damage: What the lost changes have made doubtful, as far as they are known.
+        damage: What doubts have made invalid, as far as they are known.
         error: What the cell raises, because it cannot make up for these. None: it need not.
+        doubts_of_values: Returns the doubts that only appear when the notebook prepares its variables.
         shown: The output that the cell has shown of the lines that run again.
     """
 
@@ -124,18 +123,25 @@ class Resumption:
         self.rest: Rest | None = None
         self.damage: Damage | None = None
         self.error: RunError | None = None
+        self.doubts_of_values: Callable[[Run], Sequence[Doubt]] = lambda _: ()
         self.shown = ""
 
+    def doubted_lines(self) -> set[int]:
+        """Return the lines that should have run in the notebook, as far as they can."""
+        lost = () if self.damage is None else self.damage.lost
+        groups = [group for group in lost if can_leave_to_notebook(self._uses, [group])]
+        return {use.line for use in self._uses.statements if use.group in groups}
+
     def must_hold(self, run: Run, key: int, line: int, printed: str) -> bool:
-        """Whether the output of a step that has ended must wait, because a lost change may let its line run again."""
-        findings = find(printed, Findings) if may_have(printed, Findings) else []
-        if key not in self._examined and any(map(has_changed_value, findings)):
+        """Whether the output of a step that has ended must wait, because a doubt may let its line run again."""
+        findings = () if key in self._examined else findings_of_step(printed)
+        if any(may_be_doubted(each, self._uses) for each in findings):
             if runtime.monotonic() < self._next_look_s:
                 return True
             began_s = runtime.thread_time()
             self._examined.update(row for row, status in enumerate(list(run.record.table.status)) if status.ended)
             try:
-                self.damage = find_damage(self._outcome, self._variables, run)
+                self.damage = find_damage(self._outcome, self._variables, run, with_notebook=True)
             except Exception:  # noqa: BLE001  # Other threads are changing the run, and perhaps the user's values.
                 self._examined.clear()
                 return True
@@ -146,15 +152,25 @@ class Resumption:
         """Return what remains after a run that has ended. Only the first call examines the run."""
         if not self._is_decided and run.done:
             self._is_decided = True
-            self.damage = find_damage(self._outcome, self._variables, run)
-            if (progress := self._progress_of(run)) is not None:
-                self.rest = rest_of(self._uses, progress)
-            if self.damage is not None and self.rest is None:
-                self.error = refuse(run, self._uses, self.damage)
-            elif self.damage is not None and self.rest is not None:
-                text = "the notebook has computed it again, because a step had changed a copy. Use its variable"
-                _withdraw(run, self._uses, self.rest.groups, RunError(f"this result is not in the run: {text}"))
+            if run._review is not None:
+                run._review.leave_to_cell()
+            self._judge(run, ())
+            if self.rest is None and self.error is None and (doubts := self.doubts_of_values(run)):
+                self._judge(run, doubts)
         return self.rest
+
+    def _judge(self, run: Run, known: Sequence[Doubt]) -> None:
+        uses = self._uses
+        damage = self.damage = find_damage(self._outcome, self._variables, run, known=known, with_notebook=True)
+        if (progress := self._progress_of(run)) is not None:
+            self.rest = rest_of(uses, progress)
+        if damage is not None and self.rest is None:
+            self.error = refuse(run, uses, damage, "The notebook cannot repeat the lines")
+        elif damage is not None and self.rest is not None:
+            text = f"the notebook has computed it again, because {damage.doubt.reason}. Use its variable"
+            withdraw(run, uses, self.rest.groups, text)
+            if damage.rewinds:
+                uses.drawn_here.rewind(damage.line)
 
     def _progress_of(self, run: Run) -> Progress | None:
         """Return how far a run has come. None: it is complete, or has failed for another reason too."""
@@ -163,7 +179,7 @@ class Resumption:
         if run.status is not (RunStatus.FAILED if failures else RunStatus.DONE):
             return None
         # A step may only have failed because it lacked a change. Otherwise, its line fails again, in its turn.
-        below = set() if self.damage is None else _groups_from(self.damage.line, uses)
+        below = set() if self.damage is None else groups_from(self.damage.line, uses)
         failures = [step for step in failures if may_resume(step) or uses.group_of(step.name) not in below]
         if not all(map(may_resume, failures)):
             return None
@@ -180,24 +196,6 @@ class Resumption:
                 wanted |= use.mentions
         started = [step for step in run.record.steps.values() if step.attempts and _kind_of(step) not in _NOT_STARTED]
         return Progress(done, done | _groups_of(started, uses), unsent, too_long, self.damage)
-
-
-def refuse(run: Run, uses: Uses, damage: Damage) -> RunError:
-    """Take the results from the first lost change on out of a run, as if that line had failed. Return the error."""
-    error = RunError(damage.text, run=run)
-    error.add_note("The notebook cannot repeat the lines, so it uses no result from this line on.")
-    run.record.add_notices([Notice(NoticeKind.LOST_CHANGE, (damage.subject,), damage.text)])
-    _withdraw(run, uses, _groups_from(damage.line, uses), RunError(damage.text))
-    return error
-
-
-def _groups_from(line: int, uses: Uses) -> set[int]:
-    return {use.group for use in uses.statements if use.line >= line}
-
-
-def _withdraw(run: Run, uses: Uses, groups: Collection[int], error: Exception) -> None:
-    names = [*run.record.table.names, *(group.name for group in run.record.groups)]
-    run._withdraw([name for name in names if uses.group_of(name) in groups], error)
 
 
 def may_resume(step: StepRecord) -> bool:

@@ -141,7 +141,7 @@ class _Evaluator:
             for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).in_texts}:
                 del names[unused]
         self._evaluated.clear()
-        script.outcome.uses.drawn_here = self._draws.last_lines()
+        script.outcome.uses.drawn_here = self._draws.ended()
         cell.lines = dict(script.lines)
         return script
 

@@ -6,7 +6,7 @@ needs what only steps have, such as an option, the cache or a store   steps, or 
 runs on the user's own cluster of processes, or has --always          steps, or in order with nodes that work ahead
 any other                                                             in order
 
-A cell leaves the path of steps if a line needs the notebook, or if a slow loop would be one step.
+A cell leaves the path of steps if a line needs the notebook or was doubted, or if a slow loop would be one step.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.workflow.steps.attributes import look_up
 
 from .division import CellDivision, divide, read_or_divide
+from .doubted_lines import doubted_lines
 from .reading import ReadCell, WorkflowCell, read_quietly
 
 
@@ -40,6 +41,9 @@ def choose_path(cell: WorkflowCell) -> ReadCell | CellText | CellDivision | None
     options = cell.options
     if options.is_dry or options.detach or "get_ipython" not in cell.variables:
         return read_quietly(cell)
+    if (doubted := doubted_lines(cell)) is not None and (divided := divide(cell, staying=doubted.lines)) is not None:
+        _say_why(cell, doubted.reason)
+        return divided
     cluster = None if _has_flag_for_steps(cell) else options.running_cluster()
     if _has_flag_for_steps(cell) or _keeps_steps(cluster):
         return _with_stretches(cell, divides_loops=False)

@@ -69,6 +69,8 @@ class WorkflowCell:
         self.variables = options.notebook.names
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
         self.text = "\n" + text
+        self.identity = self.text, options.assign
+        """The text of the whole cell of which it may be a part, and whether that assigns."""
         self.stays = stays
         self.ignores_options = False
         self.replacements = Replacements()
@@ -103,6 +105,7 @@ class WorkflowCell:
         """Return some of its lines as a cell, with the same variables."""
         part = WorkflowCell(options, text, stays)
         part.variables = self.variables
+        part.identity = self.identity
         part.doubts = self.doubts
         part.held = self.held
         return part

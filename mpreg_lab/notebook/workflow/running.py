@@ -17,6 +17,7 @@ from mpreg_lab.notebook.output.cell_stages import LoopFailures
 from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 
 from .building import BuiltWorkflow
+from .doubted_lines import remember_damage
 from .options import can_use_threads
 from .submitting import Submission, record_cell, submit
 
@@ -35,6 +36,7 @@ def run_steps(
     cell, options = built.read.cell, built.read.cell.options
     with ExitStack() as until_shown:
         submission = submit(built, cluster, until_shown)
+        until_shown.callback(remember_damage, cell, submission.resumption)
         on_start(submission)
         shown = watch(
             options.notebook,
@@ -52,9 +54,6 @@ def run_steps(
         options.notebook.say("The run still ends with this kernel, although its cluster runs elsewhere.")
     if not options.notebook.silent and submission.rest is None:
         _advise_on_speed(submission, cluster)
-    if submission.resumption is not None and submission.resumption.error is not None:
-        with cell.without_traceback():
-            raise submission.resumption.error
     return submission, shown
 
 

@@ -6,7 +6,7 @@
     report.to_sql("report", con)                     # in the notebook
 
 A stretch is translated as a cell of its own, with empty lines in place of the others, when the lines above it have
-run. If its steps cannot make a value, or have changed a copy, it returns these lines to `OrderedCell`. A cell whose
+run. If its steps cannot make a value, or are doubted, it returns these lines to `OrderedCell`. A cell whose
 lines were all steps continues in the same way: its run is the first stretch.
 """
 
@@ -16,6 +16,7 @@ import ast
 import dataclasses
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import takewhile
 from typing import Any
 
 from mpreg_lab import terminal
@@ -110,9 +111,9 @@ class CellSteps:
         line = nodes[positions[0]].lineno
         self._cell.held.write_above(line)
         if (rest := self._rest) is not None and line in rest.lines:
-            if line <= rest.last_in_notebook:
+            left = (position for position in positions if nodes[position].lineno in rest.lines)
+            if not (found := list(takewhile(lambda position: rest.has_step(nodes[position].lineno), left))):
                 return None
-            found = [position for position in positions if nodes[position].lineno in rest.lines]
             self._chosen = self._read(found)
             self._chosen.cell.needed = self._needed
             return Stretch(found)

@@ -28,13 +28,13 @@ from mpreg_lab.notebook.lineage.changed_inputs import check_cells
 from mpreg_lab.notebook.lineage.executions import Execution, upstream
 from mpreg_lab.notebook.output.cell_stages import without_stages
 from mpreg_lab.notebook.output.resumption import Resumption, with_stand_ins
-from mpreg_lab.stages.review import find_notices
+from mpreg_lab.stages.review import review_of
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import line, listed
 from mpreg_lab.workflow.cache_notes import CacheNote
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import with_earlier_results
-from mpreg_lab.workflow.review import Review, with_review
+from mpreg_lab.workflow.review import with_review
 
 from .building import BuiltWorkflow, say_what_ran_here, uses_cache
 from .cell_clock import CellClock
@@ -127,8 +127,8 @@ def _watched(built: BuiltWorkflow, cluster: AnyCluster, until_shown: ExitStack) 
         terminal.say(text)
 
     # While it is open, the store waits for the notices that arise when the cell assigns its variables.
-    notices = partial(find_notices, built.outcome, cell.variables)
-    review = Review(notices, tuple(cell.doubts), is_displayed=True, is_open=waits)
+    review = review_of(built.outcome, cell.variables, cell.doubts)
+    review.is_displayed, review.is_open = True, waits
     until_shown.callback(setattr, review, "is_open", False)
     if waits:
         until_shown.enter_context(displays_in_output())

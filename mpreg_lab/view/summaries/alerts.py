@@ -26,7 +26,7 @@ class Alert(msgspec.Struct, frozen=True):
 
 
 def alerts(record: RunRecord) -> list[Alert]:
-    """Return whether the cell of a run is outdated, and whether its results may differ from plain Python's."""
+    """Return whether the cell of a run is outdated, and whether it has warnings."""
     why = record.outdated or _why_mixed(record)
     outdated = [Alert(f"Outdated: {line(why, 200)}", "Run this cell again")] if why else []
     return outdated + doubt_alerts(doubts_of(record))
@@ -69,7 +69,7 @@ def _why_mixed(record: RunRecord) -> str:
 
 
 def notices_of(record: RunRecord) -> tuple[Notice, ...]:
-    """Return the notices that results may differ, each once. Those of steps count from the end of the run on."""
+    """Return the warnings of a run, each once. Those of steps count from the end of the run on."""
     found = _noted(record)
     if record.cell is None or record.earlier_s:  # A cell has noted its outdated inputs, by its own names for them.
         found |= {notice.text: notice for notice in as_notices(NoticeKind.OUTDATED, outdated_reuses(record))}
@@ -77,7 +77,7 @@ def notices_of(record: RunRecord) -> tuple[Notice, ...]:
 
 
 def _noted(record: RunRecord) -> dict[str, Notice]:
-    found = {notice.text: notice for notice in record.notices}
+    found = {notice.text: notice for notice in record.notices if notice.kind != NoticeKind.WITHDRAWN}
     if record.status is not RunStatus.RUNNING:
         printed = record.table.printed
         notices = (notice for row in warned_rows(record.table) for notice in notices_in(printed[row]))
@@ -96,4 +96,4 @@ def doubt_alerts(doubts: Sequence[str]) -> list[Alert]:
     if not texts:
         return []
     details = "\n".join(line(text, 500) for text in texts[:_MOST_SHOWN])
-    return [Alert(f"{counted(len(texts), 'warning')}: results may differ from plain Python", details)]
+    return [Alert(counted(len(texts), "warning"), details)]

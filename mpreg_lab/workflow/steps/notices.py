@@ -20,6 +20,7 @@ class NoticeKind(StrEnum):
     REPEATED_DRAWS = "repeated draws"
     COMPARED_COPY = "compared copy"
     SHARED_VALUE = "shared value"
+    SHARED_CONNECTION = "shared connection"
     INCOMPLETE_COPY = "incomplete copy"
     CHANGED_PROCESS = "changed process"
     NOT_CACHED = "not cached"
@@ -34,7 +35,8 @@ class NoticeKind(StrEnum):
     DECLINED_ITEMS = "declined items"
     LOST_CHANGE = "lost change"
     SHARED_FILE = "shared file"
-    UNCHECKED = "unchecked"
+    WITHDRAWN = "withdrawn"
+    """Its values are the steps and fan-outs whose results are invalid. It is not shown: reading one raises its text."""
     CODE = "code"
     """What was said about the text or the inputs of a workflow, or about a parallel loop."""
     ASSIGNMENT = "assignment"
@@ -49,9 +51,8 @@ _DOUBTS = frozenset(
     (
         *(NoticeKind.CHANGED_VARIABLE, NoticeKind.CHANGED_ARGUMENT, NoticeKind.CHANGED_PROCESS),
         *(NoticeKind.REPEATED_DRAWS, NoticeKind.SHARED_GENERATORS),
-        *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.INCOMPLETE_COPY),
+        *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.SHARED_CONNECTION, NoticeKind.INCOMPLETE_COPY),
         *(NoticeKind.LOST_CHANGE, NoticeKind.SHARED_FILE, NoticeKind.CODE, NoticeKind.ASSIGNMENT),
-        NoticeKind.UNCHECKED,
     )
 )
 REPEATED_CALLS = "repeated calls"

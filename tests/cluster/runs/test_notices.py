@@ -81,7 +81,7 @@ def test_a_warning_is_kept_after_more_output_than_the_limit():
 def test_each_run_has_the_notice_once_at_the_function_of_the_user():
     notebook = {"__name__": "__main__"}
     exec(compile(CELL, "<cell>", "exec"), notebook)
-    workflow = parse_workflow("notes = [note(x) for x in range(8)]", notebook).workflow
+    workflow = parse_workflow("notes = [note(x) | retries(1) for x in range(8)]", notebook).workflow
     with LocalCluster(2, processes=True, slots=1) as cluster:
         cluster.register(notebook["note"])
         for _ in range(2):

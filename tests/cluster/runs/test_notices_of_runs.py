@@ -1,4 +1,4 @@
-"""A warning about a result is a notice of its run, in programs, jobs, stores and exports."""
+"""An error or a warning about a result is a notice of its run, in programs, jobs, stores and exports."""
 
 import pickle
 import subprocess
@@ -6,7 +6,7 @@ import sys
 
 import pytest
 
-from mpreg_lab import LocalCluster, Run, parse_workflow
+from mpreg_lab import LocalCluster, Run, RunError, parse_workflow
 from mpreg_lab.client.calls.starter import Starter
 
 # The reader of cells cannot see what `operator` does.
@@ -18,6 +18,7 @@ def hide(items): return len(operator.iadd(items, [0]))
 def count(items): return len(items)
 def wrap(items): return operator.itemgetter(slice(1))([items])
 def save(name): return Path(name).write_text("text")
+def unseen_save(name): return operator.methodcaller("write_text", "text")(Path(name))
 """
 LOSES = "rows = load()\nn = hide(rows)\nm = count(rows)"
 LOST = "line 2 has changed a copy of 'rows'"
@@ -35,7 +36,7 @@ def variables(tmp_path, monkeypatch):
 @pytest.fixture
 def cluster(variables, tmp_path):
     with LocalCluster(2, store=tmp_path / "store") as cluster:
-        for name in ("load", "hide", "count", "wrap", "save"):
+        for name in ("load", "hide", "count", "wrap", "save", "unseen_save"):
             cluster.register(variables[name])
         yield cluster
 
@@ -46,14 +47,17 @@ def cluster(variables, tmp_path):
         (LOSES, "lost change", "has changed a copy"),
         (LOSES + "\nsizes = [count([x]) for x in rows]", "lost change", "has changed a copy"),
         ("rows = load()\nbox = wrap(rows)\nn = hide(rows)\nm = count(box)", "lost change", "has changed a copy"),
-        (SAVES.format(["same.txt"] * 2), "shared file", "same.txt"),
+        (SAVES.format(["same.txt"] * 2).replace("save(", "unseen_save("), "shared file", "same.txt"),
     ],
 )
-def test_a_program_is_warned_once_and_the_store_and_exports_keep_the_notice(cluster, variables, text, kind, words):
-    with pytest.warns(RuntimeWarning, match=words) as warned:
-        run = cluster.run(parse_workflow(text, variables).workflow).wait()
+def test_a_program_gets_an_error_and_the_store_and_exports_keep_the_notice(cluster, variables, text, kind, words):
+    last = "m" if "m =" in text else "sizes"
 
-    assert [warning.filename for warning in warned] == [__file__]
+    with pytest.raises(RunError, match=words) as raised:
+        cluster.run(parse_workflow(text, variables).workflow)
+
+    run = raised.value.run
+    assert last not in run.results
     assert [notice.kind for notice in run.notices] == [kind]
     assert Run.from_json(run.to_json()).notices == run.notices
     assert words in run.to_html().partition("</header>")[0]
@@ -61,6 +65,8 @@ def test_a_program_is_warned_once_and_the_store_and_exports_keep_the_notice(clus
     cluster.stop()
     with LocalCluster(1, store="store") as later:
         assert later.runs[-1].notices == run.notices
+        with pytest.raises(RunError, match=words):
+            later.runs[-1][last]
 
 
 def test_harmless_lines_have_no_notices(cluster, variables):
@@ -69,10 +75,15 @@ def test_harmless_lines_have_no_notices(cluster, variables):
 
 
 def test_a_rerun_keeps_a_notice_only_while_it_reuses_results(cluster, variables):
-    with pytest.warns(RuntimeWarning, match=LOST):
-        run = cluster.run(parse_workflow(LOSES, variables).workflow)
+    run = cluster.submit(parse_workflow(LOSES, variables).workflow)
+    with pytest.raises(RunError, match=LOST):
+        run.wait()
 
-    assert run.rerun(from_step="m").notices == run.notices
+    again = run.rerun(from_step="m")
+    assert again.notices == run.notices
+    again.join()
+    with pytest.raises(RunError, match=LOST):
+        again["m"]
     cluster.register(variables["count"], name="hide")
     assert run.rerun().notices == ()
 
@@ -85,8 +96,8 @@ def test_a_changed_variable_is_noticed_in_each_run_beside_a_table_of_any_size(cl
     workflow = parse_workflow("sizes = [note(x) for x in range(2)]", variables).workflow
 
     for _ in range(2):
-        with pytest.warns(RuntimeWarning, match="has changed 'seen'"):
-            assert [notice.values for notice in cluster.run(workflow).notices] == [("seen",)]
+        with pytest.raises(RunError, match="has changed 'seen'"):
+            cluster.run(workflow)
 
 
 def test_a_parsed_workflow_equals_its_pickle(variables):
@@ -96,35 +107,31 @@ def test_a_parsed_workflow_equals_its_pickle(variables):
 
 
 @pytest.mark.slow
-def test_a_job_warns_once_also_of_cached_results_and_keeps_its_exit_code(tmp_path):
+def test_a_job_fails_also_with_cached_results(tmp_path):
     (tmp_path / "steps.py").write_text(FUNCTIONS)
     (tmp_path / "job.mpreg").write_text(LOSES)
     command = [sys.executable, "-W", "error::RuntimeWarning", "-m", "mpreg_lab", "run", "job.mpreg"]
     command += ["--functions", "steps.py", "--cache", "--store", "store"]
 
-    for flags, output in (["--json"], '"m": 3'), ([], "3 cached"):
-        job = subprocess.run(command + flags, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=True)
+    for flags in ["--json"], []:
+        job = subprocess.run(command + flags, cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False)
 
-        assert output in job.stdout
-        assert (job.stdout.count(LOST), job.stderr.count(LOST)) == (0, 1)
+        assert (job.returncode, job.stderr.count(LOST)) == (1, 1)
+        assert '"m": 3' not in job.stdout
 
 
-@pytest.mark.parametrize(("failures", "kind"), [(1, "lost change"), (2, "unchecked")])
-def test_a_search_for_notices_that_fails_is_repeated_or_reported(cluster, variables, tmp_path, failures, kind):
+@pytest.mark.parametrize(("failures", "words"), [(1, LOST), (2, "cannot be checked")])
+def test_a_check_that_fails_is_repeated_or_raises(cluster, variables, failures, words):
     workflow = parse_workflow(LOSES, variables).workflow
     review = workflow.watch.review
-    searches = [review.find] + [lambda _: 1 / 0] * failures
-    review.find = lambda run: searches.pop()(run)
+    checks = iter([lambda _: 1 / 0] * failures)
+    judge = review.judge
+    review.judge = lambda run: next(checks, judge)(run) if failures == 1 else 1 / 0
 
-    with pytest.warns(RuntimeWarning, match="change"):
+    with pytest.raises(RunError, match=words):
         cluster.run(workflow)
-    cluster.stop()
-
-    with LocalCluster(1, store=tmp_path / "store") as later:
-        assert [notice.kind for notice in later.runs[-1].notices] == [kind]
 
 
-@pytest.mark.filterwarnings("ignore:line 1 has changed a copy")
 @pytest.mark.parametrize(
     ("change", "kinds"),
     [
@@ -139,9 +146,11 @@ def test_a_late_item_that_changes_a_shared_table_is_noticed(cluster, variables, 
     exec(f"def touch(table, k):\n    if k == 8: exec({change!r}, {{'table': table}})", variables)
     cluster.register(variables["touch"])
 
-    run = cluster.run(parse_workflow("out = [touch(shared, k) for k in range(10)]", variables).workflow)
+    run = cluster.submit(parse_workflow("out = [touch(shared, k) for k in range(10)]", variables).workflow)
+    run.join()
 
     assert [notice.kind for notice in run.notices] == kinds
+    assert isinstance(run.exception, RunError) == bool(kinds)
 
 
 def test_the_reuse_of_an_outdated_result_is_a_notice(cluster, variables):

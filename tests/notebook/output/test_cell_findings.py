@@ -1,11 +1,13 @@
 """A workflow cell gives the values of Python, or one warning that names the line, the object and the remedy."""
 
+import os
+
 import pytest
 from IPython.utils.capture import capture_output
 
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cluster.local import running_clusters
-from mpreg_lab.errors import MpregError, UnserialisableResultError
+from mpreg_lab.errors import MpregError, RunError, UnserialisableResultError
 from mpreg_lab.notebook.output import cell_findings
 from mpreg_lab.values.comparing import sharing
 from tests.notebook.magics import test_magics
@@ -136,7 +138,7 @@ def test_items_that_fit_one_model_anew_only_miss_the_notebook_and_those_that_con
 
 
 @on_processes
-def test_changes_of_a_node_process_are_named(notebook):
+def test_a_line_that_has_changed_its_node_process_runs_again(notebook):
     run(
         notebook,
         "import os, matplotlib.pyplot as plt\ntable = None\n"
@@ -150,35 +152,42 @@ def test_changes_of_a_node_process_are_named(notebook):
     notebook.run_cell("np.random.seed(1)", store_history=True)
     for text, words in [
         ("prepare()", "line 2 must run once more, because its step has changed a copy of 'table'"),
-        ("n = count(old)\nconfigure()", "line 3 has changed os.environ"),
-        ("x = noise()", "line 2 has used the global generator of numpy.random"),
-        ("n = sketch()\nplt.title('a')", "line 2 has left a figure open, but line 3"),
+        ("n = count(old)\nconfigure()", "line 3 must run once more, because its step has changed os.environ"),
+        ("x = noise()", "line 2 must run once more, because its step has used the global generator of numpy.random"),
+        ("n = sketch()\nplt.title('a')", "line 2 must run once more, because line 3 draws on its figure"),
     ]:
         assert [line[: len(words)] for line in said(notebook, text) if line.startswith("line")] == [words]
+    assert os.environ.pop("REGION_OF_CELL") == "north"
+    assert run(notebook, "len(plt.gca().patches), plt.gca().get_title(), plt.close('all')") == (1, "a", None)
     assert said(notebook, "x = noise() | seed(1)") == []
     assert said(notebook, "random.seed(0)\nnp.random.seed(0)") == []
 
 
-def test_on_threads_a_changed_global_is_only_named_if_a_line_does_not_wait_for_it(notebook):
+def test_on_threads_a_changed_global_is_only_an_error_if_a_line_does_not_wait_for_it(notebook):
     run(notebook, "def note(): return hide(old)\ndef size(*_): return len(old)")
 
     assert said(notebook, "n = note()") == []
     assert run(notebook, "old") == [1, 0]
-    assert "line 3 does not wait" in said(notebook, "n = note()\nm = size()")[0]
+    with pytest.raises(RunError, match="line 3 does not wait"):
+        said(notebook, "n = note()\nm = size()")
+    said(notebook, "n = note()\nm = size()")  # The notebook runs the line itself this time.
+    assert run(notebook, "n, m") == (4, 4)
     assert said(notebook, "n = note()\nm = size(n)") == []
-    assert "line 4 does not wait" in said(notebook, "n = note()\nm = size(n)\nk = size()")[0]
+    with pytest.raises(RunError, match="line 4 does not wait"):
+        said(notebook, "n = note()\nm = size(n)\nk = size()")
     assert said(notebook, "ns = [note() for _ in 'a']") == []
-    assert "its items do not wait for each other" in said(notebook, "ns = [note() for _ in 'ab']")[0]
+    with pytest.raises(RunError, match="its items do not wait for each other"):
+        said(notebook, "ns = [note() for _ in 'ab']")
 
 
-def test_axes_that_come_apart_from_their_figure_are_named(notebook):
+def test_axes_stay_with_their_figure(notebook):
     run(notebook, "from matplotlib.figure import Figure\ndef grid(n): return Figure().subplots(n)")
     run(notebook, "def owner(axes): return np.ravel(axes)[0].figure")
 
     for count in (1, 2):
-        (message,) = said(notebook, f"axes = grid({count})\nfig = owner(axes)")
+        said(notebook, f"axes = grid({count})\nfig = owner(axes)")
 
-        assert "'fig' shares objects with 'axes'" in message
+        assert run(notebook, "fig is owner(axes)")
 
 
 @on_both
@@ -217,13 +226,13 @@ def test_a_variable_that_the_cell_deletes_misses_no_change(notebook):
 
 
 @on_processes
-def test_a_link_that_a_class_drops_from_its_pickle_is_named(notebook):
+def test_a_link_that_a_class_drops_from_its_pickle_is_kept(notebook):
     run(notebook, "class Box:\n    def __init__(self, item): self.item = item")
     run(notebook, "class Lossy(Box):\n    def __getstate__(self): return {'other': self.item}")
 
-    (message,) = said(notebook, "a = load()\nb = Lossy(a)")
+    said(notebook, "a = load()\nb = Lossy(a)")
 
-    assert "'b' shares objects with 'a'" in message
+    assert run(notebook, "b.item is a")
 
 
 @pytest.mark.parametrize(
@@ -233,7 +242,7 @@ def test_a_link_that_a_class_drops_from_its_pickle_is_named(notebook):
         ("a = load()\nw = wrap(a)\nif not count(a):\n    w = 0", "w", "w (1)"),
     ],
 )
-def test_a_variable_whose_earlier_version_is_gone_is_named(notebook, monkeypatch, text, name, gone):
+def test_a_variable_whose_earlier_version_is_gone_is_made_again(notebook, monkeypatch, text, name, gone):
     def result_of(self, holder, fetch, original=Observed.result_of):
         if holder == gone:
             raise MpregError("the node of this result was lost")
@@ -242,23 +251,25 @@ def test_a_variable_whose_earlier_version_is_gone_is_named(notebook, monkeypatch
     assert said(notebook, text) == []
     monkeypatch.setattr(Observed, "result_of", result_of)
 
-    assert [f"{name!r} may share objects" in message for message in said(notebook, text)] == [True]
+    assert ["must run once more" in message for message in said(notebook, text)] == [True]
+    assert run(notebook, f"({name}['item'] if type({name}) is dict else {name}.item) is a")
 
 
-def test_a_link_that_cannot_be_repaired_is_named(notebook):
+def test_a_link_that_cannot_be_repaired_is_made_in_the_notebook(notebook):
     run(notebook, "def by_size(items): return {(len(items),): items}")
 
     (message,) = said(notebook, "a = load()\nd = by_size(a)")
 
-    assert message.startswith("line 3: in Python, 'd' shares objects with 'a'")
+    assert message.startswith("line 3 must run once more")
+    assert run(notebook, "d[3,] is a")
 
 
 @pytest.mark.parametrize(("count", "is_repaired"), [(1000, True), (1001, False)])
-def test_links_in_very_many_containers_are_named_instead(notebook, count, is_repaired):
+def test_links_in_very_many_containers_are_made_in_the_notebook(notebook, count, is_repaired):
     run(notebook, f"rows = [[k] for k in range({count})]\ndef wrap_all(rows): return list(map(wrap, rows))")
 
     assert bool(said(notebook, "e = wrap_all(rows)")) != is_repaired
-    assert run(notebook, "e[-1].item is rows[-1]") == is_repaired
+    assert run(notebook, "e[-1].item is rows[-1]")
 
 
 def test_the_search_for_links_ends_after_the_outer_objects(monkeypatch):
@@ -269,16 +280,15 @@ def test_the_search_for_links_ends_after_the_outer_objects(monkeypatch):
     assert set(sharing.places_in(value)) == set(map(id, (value, *value, sharing.UNSEARCHED)))
 
 
-def test_a_changed_variable_keeps_the_parts_that_it_shares_or_names_their_other_holder(notebook):
+def test_a_changed_variable_keeps_the_parts_that_it_shares(notebook):
     run(notebook, "held = wrap(wrap(wrap(wrap([]))))\ntrainer = {'weights': held.item.item.item.item, 'steps': 0}")
 
     assert said(notebook, "trainer['steps'] += 1") == []
     assert run(notebook, "trainer['steps'], trainer['weights'] is held.item.item.item.item") == (1, True)
     assert said(notebook, "shelf['x'] = load()") == []
     assert run(notebook, "shelf, old") == ({"x": [3, 1, 2]}, [1])
-    (message,) = said(notebook, "trainer['weights'].append(1)")
-    assert "copy of 'trainer'" in message
-    assert "'held' shares" in message
+    said(notebook, "trainer['weights'].append(1)")
+    assert run(notebook, "trainer['weights'], held.item.item.item.item") == ([1], [1])
 
 
 @on_both

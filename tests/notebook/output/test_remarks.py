@@ -24,7 +24,7 @@ def nap(x):
     return x
 def hashed(x): return hash(x)
 """
-ALERT = "results may differ from plain Python"
+ALERT = "1 warning"
 COPY = """%%mpreg --no-assign
 import operator
 def hide(items): return len(operator.iadd(items, [0]))

@@ -23,6 +23,7 @@ from mpreg_lab import earlier_cells, running_clusters, terminal
 from mpreg_lab.cluster.templates import discard_template
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.in_order.timings import forget_timings
+from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.parallel_loops.reasons import UNREADABLE
 from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
@@ -152,6 +153,7 @@ class Notebook:
         del names["In"][1:]
         forget_loops()
         forget_timings()
+        cell_names(names).doubted.clear()
         earlier_cells.forget()
         np.random.set_bit_generator(np.random.MT19937())
         for path in self.folder.iterdir():

@@ -2,6 +2,7 @@
 
 import pytest
 
+from mpreg_lab import RunError
 from mpreg_lab.libraries import catalog
 from tests.notebook.magics import test_magics
 from tests.notebook.magics.test_magics import run
@@ -82,8 +83,12 @@ def notebook(request, shell, tmp_path, monkeypatch):
 on_both = pytest.mark.parametrize("notebook", ["", "--processes"], indirect=True)
 
 
-def warned(shell, text):
-    return " ".join(line for line in said(shell, text, "--assign -o run") if "may differ" in line)
+def doubted(shell, text):
+    """Return why a cell has repeated lines, or has failed."""
+    try:
+        return " ".join(line for line in said(shell, text, "--assign -o run") if "once more" in line)
+    except RunError as error:
+        return str(error)
 
 
 def test_the_catalog_does_not_list_the_writers_of_these_tests():
@@ -92,7 +97,7 @@ def test_the_catalog_does_not_list_the_writers_of_these_tests():
     assert not any(fact(name) for fact in facts for name in UNLISTED)
 
 
-def test_a_line_that_overtakes_an_unlisted_writer_gets_a_warning(notebook):
+def test_a_line_that_overtakes_an_unlisted_writer_is_doubted(notebook):
     for lines, file in {
         "a = store('a.nc', n)\nb = size('a.nc')": "a.nc",
         "if n:\n    a = store('a.nc', n)\nb = size('a.nc')": "a.nc",
@@ -103,34 +108,36 @@ def test_a_line_that_overtakes_an_unlisted_writer_gets_a_warning(notebook):
         "a = store('new.nc', n)\nb = os.path.exists('new.nc')": "new.nc",
         STAGES.replace("n in", "k in").format("late(store(f'{k}.nc', n))") + "\nb = size('2.nc')": "2.nc",
     }.items():
-        assert repr(file) in warned(notebook, f"n = behind('b', 1)\n{lines}"), lines
+        assert repr(file) in doubted(notebook, f"n = behind('b', 1)\n{lines}"), lines
 
 
 @on_both
-def test_items_that_share_the_file_of_an_unlisted_writer_get_a_warning(notebook):
+def test_items_that_share_the_file_of_an_unlisted_writer_are_doubted(notebook):
     for loop in (STAGES, FAN_OUT):
         for call, file in {"via('a.nc', n)": "a.nc", "empty(n)": "native.bin"}.items():
-            assert repr(file) in warned(notebook, loop.format(call)), (loop, call)
+            assert repr(file) in doubted(notebook, loop.format(call)), (loop, call)
 
 
-def test_a_stage_that_overtakes_the_writer_of_its_own_item_gets_a_warning(notebook):
+def test_a_stage_that_overtakes_the_writer_of_its_own_item_is_doubted(notebook):
     loop = "out = {}\nfor n in (1, 2):\n    a = via(f'{n}.nc', n)\n    b = late(size(f'{n}.nc'))\n    out[n] = a, b"
 
-    assert ".nc'" in warned(notebook, loop.replace("via(", "overtaken("))
-    assert not warned(notebook, loop.replace("size(f'{n}.nc')", "size(f'{n}.nc') + a"))
+    assert ".nc'" in doubted(notebook, loop.replace("via(", "overtaken("))
+    assert run(notebook, "all(a == b for a, b in out.values())")
+    assert not doubted(notebook, loop.replace("size(f'{n}.nc')", "size(f'{n}.nc') + a"))
 
 
 @on_both
 def test_items_with_their_own_files_stay_parallel_and_silent(notebook):
     for loop, step in ((STAGES, "each found[2]"), (FAN_OUT, "out[2]")):
         for call in ("via(f'{n}.nc', n)", "rows(f'{n}.svm', n)", "first_only(n)"):
-            assert not warned(notebook, loop.format(call)), (loop, call)
+            run(notebook, "for path in pathlib.Path().glob('*.*'): path.unlink()")  # Overwriting items wait.
+            assert not doubted(notebook, loop.format(call)), (loop, call)
             assert step in notebook.user_ns["run"].record.steps, (loop, call)
 
 
 def test_lines_that_share_only_fonts_or_the_name_of_a_file_are_silent(notebook):
-    assert not warned(notebook, "a = picture('a.png', 1)\nb = picture('b.png', 2)")
-    assert not warned(notebook, "a = store('a.nc', 1)\nb = late(pd.Series([1], name='a.nc'))")
+    assert not doubted(notebook, "a = picture('a.png', 1)\nb = picture('b.png', 2)")
+    assert not doubted(notebook, "a = store('a.nc', 1)\nb = late(pd.Series([1], name='a.nc'))")
 
 
 def test_known_writers_keep_the_order(notebook):
@@ -138,12 +145,12 @@ def test_known_writers_keep_the_order(notebook):
         "pd.DataFrame([n]).to_html(buf='a.html')": "a.html",
         "with tarfile.open('a.tgz', 'w:gz') as tar:\n    tar.add('cache', str(n))": "a.tgz",
     }.items():
-        assert not warned(notebook, f"n = late(1)\n{writer}\nfound = size({file!r})")
+        assert not doubted(notebook, f"n = late(1)\n{writer}\nfound = size({file!r})")
         assert notebook.user_ns["found"] > len("old"), writer
     for call in ("rows('a.svm', n)", "matrix_rows(n)"):
-        assert not warned(notebook, STAGES.format(call))
+        assert not doubted(notebook, STAGES.format(call))
         assert notebook.user_ns["out"] == {1: 1, 2: 2, 3: 3}, call
-    assert not warned(notebook, FAN_OUT.format("matrix_rows(n)"))
+    assert not doubted(notebook, FAN_OUT.format("matrix_rows(n)"))
     assert notebook.user_ns["out"] == [1, 2, 3]
 
 
@@ -171,7 +178,7 @@ def test_the_cache_of_a_library_gives_no_warning(notebook):
     run(notebook, "import joblib, statistics\ncached_mean = joblib.Memory('kept', verbose=0).cache(statistics.mean)")
     run(notebook, "cached_mean([0])")  # First calls that overlap can clear each other's folder.
 
-    assert not warned(notebook, FAN_OUT.format("late(cached_mean([1, 2]) + n)"))
+    assert not doubted(notebook, FAN_OUT.format("late(cached_mean([1, 2]) + n)"))
     assert "out[2]" in notebook.user_ns["run"].record.steps
 
 

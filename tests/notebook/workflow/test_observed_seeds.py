@@ -2,6 +2,7 @@
 
 import sys
 
+import numpy as np
 import pytest
 
 from tests.notebook.parallel.comparing import loops_as_steps, open_notebook
@@ -139,20 +140,20 @@ def test_the_notebook_follows_a_seed_that_no_code_shows(notebook, cell):
     assert found[0] == found[1]
 
 
-NAMED_IN_WORKFLOW = {
-    "a later line draws": ("r = toolkit.prepare(1)\ns = toolkit.noise()", "", "line 2 has seeded"),
-    "an import in the cell": ("import seeded_toolkit\nr = toolkit.noise()", "--assign", "line 3 has used"),
+REPEATED_IN_WORKFLOW = {
+    "a later line draws": ("s = toolkit.prepare(1)\nr = toolkit.noise()", 1),
+    "an import in the cell": ("import seeded_toolkit\nr = toolkit.noise()", 5),
 }
 
 
-@pytest.mark.parametrize("case", NAMED_IN_WORKFLOW)
-def test_a_workflow_cell_names_the_line_if_numbers_do_not_follow_a_seed(notebook, case):
-    cell, flags, words = NAMED_IN_WORKFLOW[case]
+@pytest.mark.parametrize("case", REPEATED_IN_WORKFLOW)
+def test_a_workflow_cell_repeats_the_lines_whose_numbers_have_not_followed_a_seed(notebook, case):
+    cell, seed = REPEATED_IN_WORKFLOW[case]
     notebook.begin(SET_UP)
     notebook.run("%%mpreg_workflow\nimport seeded_toolkit\nr = [slow(x) for x in range(9)]")
     notebook.begin(SET_UP + "import sys\nsys.modules.pop('seeded_toolkit')")
 
-    assert f"{words} the global generator of numpy.random" in workflow(notebook, cell, flags)[1]
+    assert workflow(notebook, cell)[0]["r"] == np.random.RandomState(seed).rand()
 
 
 def test_a_workflow_cell_says_nothing_of_draws_without_a_seed_or_of_a_seed_for_one_result(notebook):
@@ -177,47 +178,44 @@ def test_a_step_that_seeds_is_cached_whatever_the_state_before_it_unless_it_draw
     assert [hits([]), hits([])] == [False, False]
 
 
-def test_a_cell_names_a_cached_step_that_has_drawn_before_the_notebook_had_a_seed(notebook):
+def test_a_cell_repeats_a_cached_step_that_has_drawn_before_the_notebook_had_a_seed(notebook):
     cell = "for x in found:\n  r = seeding(x)\ns = trial(7)"
     notebook.begin(SET_UP)
 
     before = [workflow(notebook, cell, "--assign --cache")[1] for _ in range(2)]
     notebook.run("np.random.seed(3)")
-    _, after = workflow(notebook, cell, "--assign --cache")
+    after = workflow(notebook, cell, "--assign --cache")[0]["s"]
     _, uncached = workflow(notebook, cell)
 
     assert "generator" not in "".join([*before, uncached])
-    assert "lines 2, 4 are one step, which has a cached result that does not follow the seed" in after
+    assert after == notebook.shell.ev("slow(7)") + np.random.RandomState(3).rand()
 
 
 @pytest.mark.parametrize(
-    ("cell", "is_named"),
+    "cell",
     [
-        ("toolkit.set_seed(1)\na = slow(np.random.rand())\nb = slow(toolkit.noise())", True),
-        ("a = seeding(1)\nb = slow(toolkit.noise())", True),
-        ("a = seeding(int(toolkit.noise()))\nb = slow(2)", False),
+        "toolkit.set_seed(1)\na = slow(np.random.rand())\nb = slow(toolkit.noise())",
+        "a = seeding(1)\nb = slow(toolkit.noise())",
+        "a = seeding(int(toolkit.noise()))\nb = slow(2)",
     ],
 )
-def test_a_draw_in_an_argument_follows_the_seed_of_an_earlier_step_or_is_named(notebook, cell, is_named):
+def test_a_draw_in_an_argument_follows_the_seed_of_an_earlier_step(notebook, cell):
     notebook.begin(SET_UP)
     notebook.run(cell)
     expected = notebook.shell.ev("a, b")
     notebook.begin(SET_UP)
 
-    variables, said = workflow(notebook, cell)
+    variables, _ = workflow(notebook, cell)
 
-    if is_named:
-        assert (variables["a"], variables["b"]) == expected or "has seeded the global generator" in said
-    else:
-        assert ((variables["a"], variables["b"]), "has seeded" in said) == (expected, False)
+    assert (variables["a"], variables["b"]) == expected
 
 
 @pytest.mark.parametrize("call", ["seeding(1)", "toolkit.fixed(1)", "toolkit.prepare(1)"])
-def test_a_seed_is_named_also_if_its_step_ends_in_the_state_that_it_has_found(notebook, call):
+def test_a_seed_is_noticed_also_if_its_step_ends_in_the_state_that_it_has_found(notebook, call):
     for _ in range(4):  # So one of the nodes runs it again.
         notebook.begin(SET_UP)
 
-        assert "line 2 has seeded" in workflow(notebook, f"a = {call}\nb = slow(toolkit.noise())")[1]
+        assert "line 2 must run once more" in workflow(notebook, f"a = {call}\nb = slow(toolkit.noise())")[1]
 
 
 def test_a_workflow_cell_says_nothing_of_a_seed_after_which_the_state_is_restored(notebook):

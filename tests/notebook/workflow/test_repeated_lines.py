@@ -147,7 +147,8 @@ def test_lines_that_cannot_be_repeated_raise_and_hand_over_nothing(notebook, lin
 def test_a_detached_run_assigns_nothing_doubtful(notebook):
     execute(notebook, "above = count(queue)\nn = push(queue)\nm = count(queue)", "--detach")
 
-    define(notebook, "%mpreg wait")
+    with pytest.raises(RunError, match="a copy of 'queue'"):
+        define(notebook, "%mpreg wait")
 
     assert notebook.user_ns.keys() & {"above", "n", "m"} == {"above"}
 
