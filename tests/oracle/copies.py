@@ -1,6 +1,6 @@
 """Programs about the three ways in which a copy differs: the order of a set, shared rows, and attributes of tables.
 
-A message may replace the right result only where a form says so. Sizes lie on both sides of the limits of the searches.
+Sizes lie on both sides of the limits of the searches.
 """
 
 from __future__ import annotations
@@ -23,7 +23,6 @@ class _Form(NamedTuple):
     """A cell. Plain Python runs it without its magic, or runs `plain`."""
 
     source: str
-    may_warn: bool = False
     plain: str = ""
 
 
@@ -34,7 +33,6 @@ class _Story(NamedTuple):
     setup: str
     form: _Form
     look: str
-    words: tuple[str, ...]
 
 
 _SETS = """def revenue$(shop): return len(repr(shop)) + sum(map(ord, repr(shop)))
@@ -64,18 +62,15 @@ _OF_SETS = (
         _MAGIC
         + "own = [revenue$(s) for s in shops]\nby_shop = dict(zip(shops, own))\ntotals = [by_shop[s] for s in shops]"
     ),
-    _Form(_MAGIC + "shops = load$()\ntotals = [revenue$(shop) for shop in shops]", may_warn=True),
-    _Form(_MAGIC + "shops = load$()\n" + _FILL, may_warn=True),
-    _Form(_MAGIC + "totals = revenues$(settings['shops'])", may_warn=True),
-    _Form(_MAGIC + "totals = of_global$(0)", may_warn=True),
-    _Form(_MAGIC + "shops, totals = with_members$(0)", may_warn=True),
+    _Form(_MAGIC + "shops = load$()\ntotals = [revenue$(shop) for shop in shops]"),
+    _Form(_MAGIC + "shops = load$()\n" + _FILL),
+    _Form(_MAGIC + "totals = revenues$(settings['shops'])"),
+    _Form(_MAGIC + "totals = of_global$(0)"),
+    _Form(_MAGIC + "shops, totals = with_members$(0)"),
     _Form(_PARALLEL + _FILL),
     _Form(_PARALLEL + "totals = [of_global$(n) for n in range(4)][-1]"),
     _Form(_PARALLEL + "pairs = [with_members$(n) for n in range(4)]\nshops, totals = pairs[-1]"),
     _Form("totals = list(cluster.map(revenue$, shops))", plain="totals = revenues$(shops)"),
-    _Form("totals = list(cluster.map(revenues$, [shops]))[0]", may_warn=True, plain="totals = revenues$(shops)"),
-    _Form("totals = cluster.submit(of_global$, 0).result()", may_warn=True, plain="totals = revenues$(shops)"),
-    _Form("shops, totals = cluster.submit(with_members$, 0).result()", True, "shops, totals = with_members$(0)"),
 )
 
 _ROWS = """import operator
@@ -90,8 +85,8 @@ _OF_LISTS = (
     _Form("part = [row for row in whole if row['n'] >= 0]"),
     _Form("by_n = {row['n']: row for row in whole}\npart = list(by_n.values())"),
     _Form("part = tuple(reversed(whole))"),
-    _Form("part = [dict(row) for row in whole]", may_warn=True),
-    _Form("part = list(reversed(whole))\nsizes = sum(tag$(row['tags']) for row in part)", may_warn=True),
+    _Form("part = [dict(row) for row in whole]"),
+    _Form("part = list(reversed(whole))\nsizes = sum(tag$(row['tags']) for row in part)"),
 )
 _OF_TABLES = (
     _Form("part = whole[whole.n >= 0]"),
@@ -100,8 +95,8 @@ _OF_TABLES = (
     _Form("part = whole.iloc[::-1].copy()\npart['a'] = 1\npart['b'] = 2"),
     _Form("whole['double'] = 2 * whole.n\npart = whole"),
     _Form("whole = whole.iloc[::-1]\npart = whole"),
-    _Form("part = whole[whole.n >= 0]\nfor tags in part['tags']:\n    tags.append('vip')", may_warn=True),
-    _Form("part = whole.iloc[::-1].copy()\npart['a'] = 1\nsizes = part.tags.map(tag$).sum()", may_warn=True),
+    _Form("part = whole[whole.n >= 0]\nfor tags in part['tags']:\n    tags.append('vip')"),
+    _Form("part = whole.iloc[::-1].copy()\npart['a'] = 1\nsizes = part.tags.map(tag$).sum()"),
 )
 
 _ATTRIBUTES = """import pandas as pd
@@ -124,14 +119,14 @@ _OF_ATTRIBUTES = (
 )
 
 
-def _of_sets(draws: random.Random, _: int) -> _Story:
+def _of_sets(draws: random.Random) -> _Story:
     size = draws.choice((1, 2, 12, 60))
     make = draws.choice(_MEMBERS).replace("<n>", str(size))
     look = "observe(sorted(zip(shops, totals, strict=True)), type(shops).__name__)"
-    return _Story(f"sets; {make}", _SETS.replace("<make>", make), draws.choice(_OF_SETS), look, ("order of the set",))
+    return _Story(f"sets; {make}", _SETS.replace("<make>", make), draws.choice(_OF_SETS), look)
 
 
-def _of_rows(draws: random.Random, limit: int) -> _Story:
+def _of_rows(draws: random.Random) -> _Story:
     size = draws.choice((3, 1000, 1001, 1900, _SMALL_SEARCH - 10, _SMALL_SEARCH + 10))
     is_table = draws.random() < 0.5
     rows = f"[{{'n': n, 'tags': [n]}} for n in range({size})]"
@@ -139,17 +134,16 @@ def _of_rows(draws: random.Random, limit: int) -> _Story:
     setup = _ROWS.replace("<make>", make)
     setup = setup.replace("<index>", "list(whole.tags)" if is_table else "[row['tags'] for row in whole]")
     form = draws.choice(_OF_TABLES if is_table else _OF_LISTS)
-    # A row of a list consists of two objects.
-    form = _Form(_MAGIC + form.source, form.may_warn or size * (2 - is_table) >= limit)
+    form = _Form(_MAGIC + form.source)
     cells = "part.tags" if is_table else "[row['tags'] for row in part]"
     look = f"for tags in {cells}:\n    tags.append('late')\nobserve(sum(map(len, index)), index[0], index[-1])"
-    return _Story(f"shared rows; {size}", setup, form, look, ("shares objects|a copy of",))
+    return _Story(f"shared rows; {size}", setup, form, look)
 
 
-def _of_attributes(draws: random.Random, _: int) -> _Story:
+def _of_attributes(draws: random.Random) -> _Story:
     size = draws.choice((3, 400, 300_000))
     setup = _ATTRIBUTES.replace("<n>", str(size))
-    return _Story(f"attributes; {size}", setup, draws.choice(_OF_ATTRIBUTES), "observe(got, metres$(table))", ())
+    return _Story(f"attributes; {size}", setup, draws.choice(_OF_ATTRIBUTES), "observe(got, metres$(table))")
 
 
 def generate(seed: int) -> Program:
@@ -159,13 +153,11 @@ def generate(seed: int) -> Program:
     thresholds = drawing.draw(f"copies {draw}") if draw % 3 else {}
     if draw % 2:
         thresholds = {**thresholds, "values.comparing.sharing._MOST_OBJECTS": _SMALL_SEARCH}
-    limit = _SMALL_SEARCH if draw % 2 else 50_000
-    story = draws.choice((_of_sets, _of_sets, _of_rows, _of_rows, _of_attributes))(draws, limit)
-    source, may_warn, plain = story.form
+    story = draws.choice((_of_sets, _of_sets, _of_rows, _of_rows, _of_attributes))(draws)
+    source, plain = story.form
     plain = plain or source.partition("\n")[2]
     pairs = [(story.setup, story.setup), (source, plain), (story.look, story.look)]
-    words = story.words if may_warn else ()
-    cells = [Cell(*(text.replace("$", f"_{seed}") for text in pair), warning_words=words) for pair in pairs]
+    cells = [Cell(*(text.replace("$", f"_{seed}") for text in pair)) for pair in pairs]
     cluster = draws.choice([each for each in ways.CLUSTERS if each.has_processes or not each.sends_values])
     summary = f"{story.summary}; {cluster.name}"
     return Program(seed, summary, cluster.launch, has_pyarrow=True, files={}, sessions=[cells], thresholds=thresholds)

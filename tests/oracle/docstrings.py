@@ -51,7 +51,7 @@ class Example(NamedTuple):
 
 
 class Difference(NamedTuple):
-    """How a cell differs from plain Python. Its kind is "error", "silent" or "said"."""
+    """How a cell differs from plain Python. Its kind is "error" or "wrong"."""
 
     name: str
     kind: str
@@ -86,9 +86,8 @@ def differences(notebook: Notebook, chosen: Iterable[Example], *, assigns: bool)
         if outcome.error is not None:
             yield Difference(example.name, "error", repr(outcome.error)[:300])
         elif wrong := _wrong_parts(example, names if assigns else names["run"], outcome.printed):
-            has_message = bool(names["run"].notices) or "stayed on its node" in wrong[0]
             is_missing = all(" is UnknownStepError(" in part for part in wrong)  # `run[name]` raises that.
-            kind = "said" if has_message else "error" if is_missing else "silent"
+            kind = "error" if is_missing or "stayed on its node" in wrong[0] else "wrong"
             yield Difference(example.name, kind, wrong[0][:300])
         for name in names.keys() - before.keys():
             del names[name]

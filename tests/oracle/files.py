@@ -2,7 +2,6 @@
 
 Each cell runs three times, with an edit between. Plain Python runs each time too, in a copy of the folder in which
 the old rows are marked. A hit may leave out a row only if the file still has it from an earlier execution.
-Two calls of one function run in parallel in a workflow. If they use one file, the cell must warn, and its seed ends.
 
     python -m tests.oracle.files --seeds 300 [--first 0] [--processes]
 """
@@ -67,7 +66,6 @@ STATEMENTS = (
     "shutil.rmtree('d')\nos.mkdir('d')",
 )
 _OLD = "old "
-_RACE = "had ended, but both have used"
 
 
 def executions_of(seed):
@@ -129,12 +127,8 @@ def run(shell, cell):
     return result.error_before_exec or result.error_in_exec, shown.stdout + shown.stderr
 
 
-def fault_of(shell, seed, magic, warned=None):
-    """Return how the cells of a seed differ from plain Python without a warning. Empty: they do not.
-
-    Args:
-        warned: A list that receives the seed if they differ with a warning.
-    """
+def fault_of(shell, seed, magic):
+    """Return how the cells of a seed differ from plain Python. Empty: they do not."""
     executions = executions_of(seed)
     run(shell, SETUP)
     with tempfile.TemporaryDirectory() as name, contextlib.chdir(name):
@@ -145,10 +139,6 @@ def fault_of(shell, seed, magic, warned=None):
             plain = plain_rows(cell, Path(name))
             error, said = run(shell, f"{MAGICS[magic]}\n{cell}")
             if fault := repr(error) if error else difference(rows_in(Path(name)), plain):
-                if _RACE in said:
-                    if warned is not None:
-                        warned.append(seed)
-                    return ""
                 cells = "\n---\n".join(f"{cell}  # after emptying {emptied}" for cell, emptied in executions[:number])
                 return f"seed {seed}, {magic}, execution {number}: {fault}\n{cells}\n{said[-600:]}"
     return ""
@@ -162,11 +152,11 @@ if __name__ == "__main__":
     options = parser.parse_args()
     shell = InteractiveShell.instance()
     run(shell, f"%load_ext mpreg_lab\n%mpreg config view none\n%mpreg start 2 {'--processes' * options.processes}")
-    faults, warned = 0, []
+    faults = 0
     for magic in MAGICS:
         for seed in range(options.first, options.first + options.seeds):
-            if fault := fault_of(shell, seed, magic, warned):
+            if fault := fault_of(shell, seed, magic):
                 faults += 1
                 print(fault, end="\n\n", flush=True)
-    print(f"{faults} of {2 * options.seeds} differ silently. These differ with a warning: {warned}")
+    print(f"{faults} of {2 * options.seeds} differ")
     sys.exit(bool(faults))

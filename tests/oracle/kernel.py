@@ -145,8 +145,6 @@ def difference(cell: dict[str, Any], expected: Outcome, got: Outcome) -> str:
     if expected.error is not None:
         return f"the program is invalid: {_error_text(expected.error)}"
     said = [] if got.error is None or isinstance(got.error, BrokenPromiseError) else [str(_first(got.error))]
-    if _has_words(cell["warning_words"], [*said, *got.warned]):
-        return ""
     for number, (right, found) in enumerate(zip(expected.observed, got.observed, strict=False), 1):
         if right != found:
             lines = difflib.unified_diff(right.split("\n"), found.split("\n"), n=0, lineterm="")
@@ -220,10 +218,8 @@ def _compare(notebook: Notebook, program: dict[str, Any], expected: list[Outcome
 
 
 def _first_difference(notebook: Notebook, cells: list[dict[str, Any]], expected: list[Outcome]) -> str:
-    warned: list[str] = []
     for number, (cell, right) in enumerate(zip(cells, expected, strict=True), 1):
         got = notebook.run(cell["source"])
-        warned = got.warned = warned + got.warned  # A warning need not be repeated.
         if found := difference(cell, right, got):
             return f"cell {number}: {found}"
         if got.error is not None and number == 1:

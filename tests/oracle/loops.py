@@ -17,9 +17,9 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
 
+from mpreg_lab import RunError
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by
 from tests.notebook.parallel.comparing import Notebook, open_notebook
-from tests.oracle.excuses import excused
 from tests.oracle.functions import in_function
 from tests.thresholds.drawing import DRAWN
 from tests.thresholds.override import Override
@@ -357,6 +357,10 @@ def generate(seed: int, *, is_workflow: bool = False) -> DrawnCell:
     return DrawnCell(seed, setup, text + after, flags, thresholds)
 
 
+_CANNOT_UNDO = re.compile(r"\.npy|advancing\(\)").search
+"""Files that iterations share, and items that have been read, are the only things that cannot be taken back."""
+
+
 def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCell, str, list[str]]]:
     """Yield each cell, how it has run, and its differences from plain Python."""
     for cell in map(generate, seeds):
@@ -368,20 +372,15 @@ def outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCe
             override.stop()
         how = "travelled" if seen.here < plain.here else "came back" if "run twice" in seen.said else "stayed"
         differences = [text for text in seen.differences(plain) if text != _USED_UP_GROUP]
-        if "advancing()" in cell.text and "has run ahead" in " ".join(getattr(seen.error, "__notes__", ())):
-            differences = [text for text in differences if not text.startswith("box:")]
-        # Files that iterations share, and items that have been read, are the only things that cannot be taken back.
-        if "may differ" in seen.said and any(
-            text in seen.said for text in (".npy", "noticed too late", "from code that")
-        ):
-            how, differences = "warned", []
+        if isinstance(seen.error, RunError) and not isinstance(plain.error, RunError) and _CANNOT_UNDO(cell.text):
+            how, differences = "refused", []
         elif lost := [name for name in plain.files if name.endswith(".in") and name not in seen.files]:
             differences.append(f"removed ahead of their turn: {lost}")
         yield cell, how, differences and [*differences, seen.said]
 
 
 def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tuple[DrawnCell, str, list[str]]]:
-    """The same under `%%mpreg_workflow --assign`. A message excuses only the differences that it can cause."""
+    """The same under `%%mpreg_workflow --assign`."""
     for seed in seeds:
         cell = generate(seed, is_workflow=True)
         plain, seen = notebook.both_as_workflow(cell.setup, cell.text)
@@ -389,14 +388,10 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
         cells = filter(None, (run.record.cell for run in notebook.shell.user_ns["cluster"].runs))
         lines = [line for each in cells for line in each.lines.values()]
         how = "split" if any(line.is_stage or line.is_temporary for line in lines) else how
-        named = re.findall(r"'(\w+)' (?:is not assigned|may be a view)", seen.said)
-        named += re.findall(r"a function in '(\w+)' keeps", seen.said)
-        if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.
-            named += [*plain.variables, *seen.variables]
         differences = [text for text in seen.differences(plain) if text != _USED_UP_GROUP]
-        differences = [text for text in differences if text.partition(":")[0] not in named]
-        if differences and (affected := excused(seen.said, cell.setup, cell.text)):
-            how, differences = "warned", [text for text in differences if text.partition(":")[0] not in affected]
+        if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.
+            names = {*plain.variables, *seen.variables}
+            differences = [text for text in differences if text.partition(":")[0] not in names]
         yield cell, how, differences and [*differences, seen.said]
 
 

@@ -61,8 +61,6 @@ class Cell:
     plain: str
     error_words: tuple[str, ...] = ()
     """An error with all these words (regular expressions) may replace the results. Empty: none may."""
-    warning_words: tuple[str, ...] = ()
-    """A warning or error with all these words excuses other results. Empty: none does."""
     compares_output: bool = False
     """Whether it must print the same text, apart from messages about its lines."""
 
@@ -158,7 +156,7 @@ class Writer:
     """Whether the step names the class of the value. Otherwise it only reaches the class through the value."""
     versions: dict[str, int] = field(default_factory=dict)
     """The versions of the definitions that were edited."""
-    warning_words: tuple[str, ...] = ()
+    later_error_words: tuple[str, ...] = ()
 
     # --- text ---
 
@@ -182,11 +180,7 @@ class Writer:
         # Every kind of cluster checks that arguments and results can be sent. An instance takes its class along.
         is_sent = choice.cluster.sends_values or choice.place.argument or choice.callable.name == "class"
         error_words = choice.value.refusal if is_sent else ()
-        warning_words = self.warning_words
-        if choice.value.refusal and choice.cluster.has_processes and not warning_words:
-            # Nodes have their own locks and connections in the modules that they import.
-            warning_words = (rf"(lib|shelf)_{self.seed}\.\w", "cannot be sent")
-        return Cell(source, source if plain is None else plain, error_words, warning_words)
+        return Cell(source, source if plain is None else plain, error_words or self.later_error_words)
 
     # --- definitions ---
 
@@ -295,7 +289,7 @@ class Writer:
         module, name = ("conf", "helper") if self.choice.helper.module else ("lib", "step")
         self.versions[name] = version
         if self.choice.cluster.has_processes:
-            self.warning_words = (f"{module}_{self.seed}", "reload")
+            self.later_error_words = (f"{module}_{self.seed}", "reload")
         return self.cell(self.save(module))
 
     # --- calls ---

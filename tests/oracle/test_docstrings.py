@@ -9,8 +9,8 @@ import pytest
 
 from tests.support.environments import ROOT
 
-ERRORS, SILENT = 5 / 500, 2 / 500
-"""The shares that may fail and differ silently: some examples are about the identity or the memory of their arrays."""
+ERRORS, WRONG = 5 / 500, 2 / 500
+"""The shares that may fail and differ: some examples are about the identity or the memory of their arrays."""
 
 
 def check(*arguments, timeout_s):
@@ -24,10 +24,10 @@ def check(*arguments, timeout_s):
     *lines, last = done.stdout.splitlines()
     count = int(last.removesuffix(" examples"))
     errors = [line for line in lines if line.startswith("error ")]
-    silent = [line for line in lines if line.startswith("silent ")]
+    wrong = [line for line in lines if line.startswith("wrong ")]
     assert not [line for line in errors if "cannot be sent" in line or "steps failed" in line]
     assert len(errors) <= math.ceil(ERRORS * count), errors
-    assert len(silent) <= math.ceil(SILENT * count), silent
+    assert len(wrong) <= math.ceil(WRONG * count), wrong
     return count
 
 

@@ -9,7 +9,6 @@ import pytest
 from mpreg_lab import LocalCluster, Step, Workflow
 from tests.oracle import bulk, pipelines, places, programs, reruns, ways
 from tests.oracle.describe import describe
-from tests.oracle.excuses import excused
 from tests.oracle.kernel import BrokenPromiseError, Outcome, difference
 from tests.oracle.programs import Cell, Program, generate, with_imports
 from tests.oracle.search import run_batch
@@ -77,16 +76,15 @@ def test_a_needless_run_and_a_wrong_prediction_are_noticed(tmp_path):
             check(computed, current, 2)
 
 
-def test_only_a_message_with_the_listed_words_replaces_a_result():
-    def is_accepted(got, error_words=(), warning_words=()):
-        cell = {"error_words": error_words, "warning_words": warning_words}
+def test_only_an_error_with_the_listed_words_replaces_a_result():
+    def is_accepted(got, error_words=()):
+        cell = {"error_words": error_words}
         return not difference(cell, Outcome(["1"], None, []), got)
 
     refused, warned = Outcome([], TypeError("x is a lock"), []), Outcome(["2"], None, ["reload lib"])
 
     assert is_accepted(Outcome(["1"], None, ["any warning"]))
     assert is_accepted(refused, error_words=["lock"])
-    assert is_accepted(warned, warning_words=["lib", "reload"])
     assert not is_accepted(refused)
     assert not is_accepted(refused, error_words=["lock", "y"])
     assert not is_accepted(warned)
@@ -120,11 +118,3 @@ def test_a_kernel_reports_each_kind_of_failure_and_continues():
     assert "['step'] ran again" in findings.differences[4]
     assert "after the restart" in findings.differences[5]
     assert findings.differences[6] == ""
-
-
-def test_a_warning_excuses_only_what_it_names_and_what_follows_from_that():
-    said = "line 2 has changed a copy of 'a', so line 3 cannot see that change."
-    cell = "for i in range(3):\n    out.append(size())\n    other = i\n    print(other)"
-
-    assert excused(said, "def size(): return len(a)", cell) == {"a", "size", "out"}
-    assert excused("", "", cell) == set()

@@ -53,7 +53,7 @@ def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
 
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [range(100, 120), pytest.param(range(300), marks=pytest.mark.weekly)], ids=str)
-def test_sets_shared_rows_and_attributes_differ_only_with_a_message(seeds):
+def test_sets_shared_rows_and_attributes_give_the_results_of_plain_python(seeds):
     programs = list(map(copies.generate, seeds))
 
     assert not run_batch(batches(programs)[0]).failed, "python -m tests.oracle.search --copies --seed N"

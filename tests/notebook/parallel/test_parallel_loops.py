@@ -450,4 +450,3 @@ def test_drawn_loops_give_the_result_of_python_in_a_workflow_cell(notebook, seed
     assert [f"{cell}\n{differences}" for cell, _, differences in outcomes if differences] == []
     assert sum(how in ("travelled", "split") for _, how, _ in outcomes) > len(seeds) / 4
     assert any(how == "split" for _, how, _ in outcomes)
-    assert sum(how == "warned" for _, how, _ in outcomes) < len(seeds) / 5
