@@ -541,10 +541,11 @@ def arguments(
     """
     named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(written_kwargs(step.kwargs))
     mask = Mask()
-    is_item = step.name.endswith("]") and record is not None and record.cell is not None  # See `masked_step`.
+    # Items stay. In a cell, `masked_step` has replaced the other arguments of a fan-out.
+    items = 0 if not step.name.endswith("]") else 1 if record is None or record.cell is None else _MOST
     shown = tuple(
-        Argument(line(name, 40), _pieces((mask if is_item else mask.argument)(value, name), index, limit, record))
-        for name, value in named[:_MOST]
+        Argument(line(name, 40), _pieces((mask if at < items else mask.argument)(value, name), index, limit, record))
+        for at, (name, value) in enumerate(named[:_MOST])
     )
     more = len(named) - _MOST
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown

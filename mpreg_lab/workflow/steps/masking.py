@@ -21,7 +21,16 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import cached_property, lru_cache
 from typing import Any, Literal
 
-from .variable_texts import MOST_SETTINGS, Held, held_texts, is_in_code, is_path, random_parts, variables
+from .variable_texts import (
+    MOST_SETTINGS,
+    Held,
+    has_random_part,
+    held_texts,
+    is_in_code,
+    is_path,
+    random_parts,
+    variables,
+)
 
 is_on = True
 """False after `%mpreg config mask off`."""
@@ -134,7 +143,7 @@ class Mask:
             return self._hide(value, name)
         if len(value) < _SHORTEST:
             return value
-        for secret, holder in self._known.items():
+        for secret, holder in self._known_for(value).items():
             if secret[:_SHORTEST] in value:
                 value = self._without(value, secret, holder)
         if _MAY_HAVE_PARTS.search(value):
@@ -145,9 +154,8 @@ class Mask:
     def message(self, text: str) -> str:
         """Return an error or a traceback. A library may quote any argument there."""
         text = self(text)
-        for secret, holder in self._passwords.items() if is_on else ():
-            if secret in text:
-                text = re.sub(_as_word(secret), f"${holder}".replace("\\", "/"), text)
+        for secret, holder in self._passwords_in(text).items() if is_on else ():
+            text = re.sub(_as_word(secret), f"${holder}".replace("\\", "/"), text)
         return text
 
     def argument(self, value: Any, name: object = "", depth: int = 3) -> Any:
@@ -156,7 +164,7 @@ class Mask:
         if not is_on or not depth:
             return value
         if kind is str and len(value) <= _LONGEST_ARGUMENT:
-            return f"${self._holders[value]}" if value in self._holders else self.message(self(value, name))
+            return f"${holder}" if (holder := self._holder_of(value)) else self.message(self(value, name))
         if kind in (list, tuple) and len(value) <= MOST_SETTINGS:
             return kind(self.argument(item, "", depth - 1) for item in self(value, name))
         if kind is dict and len(value) <= MOST_SETTINGS:
@@ -167,11 +175,12 @@ class Mask:
         """Divide a text of exported code. A secret comes with the name of its variable, and other pieces with none."""
         if not is_on:
             return [(text, "")]
-        known = self._passwords | self._known
+        certain = self._known_for(text)
+        known = self._passwords_in(text) | certain
         if text in known or _is_secret(name, text):
             return [(text, known.get(text, name))]
         inside = sorted((secret for secret in known if secret in text), key=len, reverse=True)
-        patterns = [re.escape(secret) if secret in self._known else _as_word(secret) for secret in inside]
+        patterns = [re.escape(secret) if secret in certain else _as_word(secret) for secret in inside]
         found = re.split(f"({'|'.join(patterns)})", text) if inside else [text]
         pieces = [(piece, known.get(piece, "")) for piece in found if piece]
         rest = "".join(_HIDDEN if holder else piece for piece, holder in pieces)
@@ -215,10 +224,6 @@ class Mask:
             elif type(value) in (dict, list, tuple):
                 for secret, path in _in_settings(value, name, depth=2):
                     found.setdefault(secret, path)
-        for held in self._held:
-            if (parts := random_parts(held.text)) and not (_DIGEST.fullmatch(held.text) and self._is_id(held)):
-                for secret in (held.text, *parts):  # An error may quote only the end of a URL.
-                    found.setdefault(secret, held.holder)
         for name, text in os.environ.copy().items():
             found.update(dict.fromkeys(_in_environment(name, text), name))
         return dict(sorted(found.items(), key=lambda pair: -len(pair[0])))
@@ -228,16 +233,33 @@ class Mask:
         return held_texts()
 
     @cached_property
-    def _holders(self) -> dict[str, str]:
-        """The variable of each text, except for items. The variable of a loop keeps the last one."""
-        items = {held.text for held in self._held if held.is_item and is_in_code(held.text)}
-        return {held.text: held.holder for held in reversed(self._held) if held.text and held.text not in items}
+    def _with_random(self) -> dict[str, str]:
+        """`_known`, and the texts of other variables that have random parts."""
+        found = self._known.copy()
+        for held in self._held:
+            if (parts := random_parts(held.text)) and not (_DIGEST.fullmatch(held.text) and self._is_id(held)):
+                for secret in (held.text, *parts):  # An error may quote only the end of a URL.
+                    found.setdefault(secret, held.holder)
+        return dict(sorted(found.items(), key=lambda pair: -len(pair[0])))
+
+    def _known_for(self, text: str) -> dict[str, str]:
+        """Return the secrets that a text can have. Most cells of a table need no search through all variables."""
+        return self._with_random if has_random_part(text) else self._known
 
     @cached_property
-    def _passwords(self) -> dict[str, str]:
-        """The texts of variables that may be secrets without a random part. The longest is first."""
-        found = [(text, holder) for text, holder in self._holders.items() if _may_be_password(text)]
-        return dict(sorted(found, key=lambda pair: -len(pair[0])))
+    def _holders(self) -> dict[str, Held]:
+        """A variable for each text. A list comes first, because the variable of a loop keeps its last item."""
+        return {held.text: held for held in sorted(self._held[::-1], key=lambda held: held.is_item) if held.text}
+
+    def _holder_of(self, text: str) -> str:
+        """Return the variable that has a text. Empty: there is none, or it is an item that the code lists."""
+        held = self._holders.get(text)
+        return "" if held is None or (held.is_item and is_in_code(text)) else held.holder
+
+    def _passwords_in(self, text: str) -> dict[str, str]:
+        """Return the texts of variables in a text that may be secrets without a random part, the longest first."""
+        found = sorted((each for each in self._holders if each in text), key=len, reverse=True)
+        return {each: holder for each in found if _may_be_password(each) and (holder := self._holder_of(each))}
 
     def _is_id(self, held: Held) -> bool:
         """Whether a digest is in a list of digests, such as the commits of a sweep."""
@@ -247,11 +269,12 @@ class Mask:
         return any(each.is_item and each.text == held.text and self._is_id(each) for each in self._held)
 
     def _hide(self, secret: Any, name: str) -> str:
-        if str(secret).startswith(_HIDDEN) or secret in {f"${holder}" for holder in self._known.values()}:
+        holders = self._with_random.values() if str(secret).startswith("$") else ()
+        if str(secret).startswith(_HIDDEN) or secret in {f"${holder}" for holder in holders}:
             return str(secret)  # Another mask has hidden it.
         self.names.add(name)
-        if secret in self._known:
-            return f"${self._known[secret]}"
+        if holder := self._known_for(str(secret)).get(secret):
+            return f"${holder}"
         number = self._numbers.setdefault(secret, len(self._numbers) + 1)
         return _HIDDEN if number == 1 else f"{_HIDDEN}{number}"
 

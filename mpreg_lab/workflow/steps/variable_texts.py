@@ -61,13 +61,12 @@ def is_in_code(text: str) -> bool:
 @lru_cache(maxsize=4096)
 def random_parts(text: str) -> tuple[str, ...]:
     """Return the words of a text that no person would have chosen, such as the end of the URL of a webhook."""
-    if is_path(text):
-        return ()
-    return tuple(
-        run
-        for run in _RUN.findall(_DIMENSIONS_OR_TIME.sub(" ", text))
-        if _DIGITS_AROUND_LETTERS.search(run) or 4 * len(_CHANGE_OF_CASE.findall(run)) >= len(run)
-    )
+    return () if is_path(text) else tuple(_random_runs(text))
+
+
+def has_random_part(text: str) -> bool:
+    """Whether a text can contain another one that has `random_parts`."""
+    return any(_random_runs(text))
 
 
 def is_path(text: str) -> bool:
@@ -80,13 +79,19 @@ def _is_history(name: str) -> bool:
     return _OF_IPYTHON.fullmatch(name) is not None
 
 
+def _random_runs(text: str) -> Iterator[str]:
+    for run in _RUN.findall(_DIMENSIONS_OR_TIME.sub(" ", text)):
+        if _DIGITS_AROUND_LETTERS.search(run) or 4 * len(_CHANGE_OF_CASE.findall(run)) >= len(run):
+            yield run
+
+
 def _texts_in(value: Any, holder: str, depth: int, *, is_item: bool) -> Iterator[Held]:
     kind = type(value)
     if kind is str or kind is bytes:
         if len(value) <= _LONGEST and (kind is str or value.isascii()):
             yield Held(value if kind is str else value.decode(), holder, is_item)
         return
-    if not depth:
+    if not depth or kind is int or kind is float:
         return
     if issubclass(kind, list | tuple):
         is_small = (kind is list or issubclass(kind, tuple)) and len(value) <= MOST_SETTINGS
