@@ -1,7 +1,7 @@
 """Functions that a step has defined, as in a loop. Their global variables are those of the step, which has ended.
 
-In a cell that assigns, a variable with such a function gets one that reads the variables of the notebook, as in Python.
-A function inside another value cannot be replaced. It is named if it reads a variable that its own statement assigns.
+In a cell that assigns, each is replaced by one that reads the variables of the notebook, as in Python. If it is in a
+place that cannot be written to, and reads a variable that its own statement assigns, that line is doubted.
 
 A function of the notebook that returns in a result is a copy too. The original takes its place, because pickle only
 saves a function that is the very object of its name.
@@ -28,26 +28,26 @@ from .uses import Uses
 
 
 def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any]) -> list[Apart]:
-    """Replace the functions among the final values of a cell. Return each variable that holds others."""
-    messages = []
-    held: set[FunctionType] = set()
+    """Replace the functions in the final values of a cell. Return each variable that still holds one."""
+    attached: dict[FunctionType, FunctionType] = {}
+    searches = any(use.defines_functions for use in uses.statements)
+    for name, value in values.items():
+        with suppress(Exception):  # It runs code of the values' classes.
+            is_searched = searches and type(value) is not FunctionType
+            for part, path in list(occurrences_in(value)) if is_searched else [(value, ())]:
+                if path is not None and _is_of_step(part, notebook) and _reads(part) <= values.keys() | notebook.keys():
+                    values[name] = with_part(values[name], path, attached.setdefault(part, _attached(part, notebook)))
+    found = []
     for use in uses.statements:
         for name in sorted(use.outputs.keys() & values.keys()) if use.late_bound else ():
             functions = _functions_inside(values[name], notebook)
             if read := [each for function in functions for each in _reads(function) & use.late_bound]:
-                held.update(functions)
                 text = (
                     f"line {use.line}: a function in {name!r} keeps the last value of {min(read)!r}, and does not see "
                     "later changes of that variable. Pass the value as an argument, or run the line in a plain cell"
                 )
-                messages.append(Apart(use.line, text))
-    attached: dict[FunctionType, FunctionType] = {}
-    for name, value in values.items():
-        if not _is_of_step(value, notebook) or value in held:
-            continue
-        if all(each in values or each in notebook for each in _reads(value)):
-            values[name] = attached.setdefault(value, _attached(value, notebook))
-    return messages
+                found.append(Apart(use.line, text))
+    return found
 
 
 def with_original_functions(notebook: dict[str, Any], hidden: Collection[str], result: Any) -> Any:

@@ -75,6 +75,7 @@ class Use:
     foreseen: frozenset[str]
     with_callbacks: frozenset[str]
     late_bound: frozenset[str]
+    defines_functions: bool
     acts: frozenset[Act]
     calls_own_code: bool
     has_options: bool
@@ -298,6 +299,7 @@ def uses_of(
             foreseen=frozenset(statement.foreseen),
             with_callbacks=frozenset(statement.with_callbacks),
             late_bound=_late_bound(statement),
+            defines_functions=any(isinstance(each, ast.Lambda | ast.FunctionDef) for each in ast.walk(statement.node)),
             acts=frozenset(statement.effects.acts),
             calls_own_code=bool(statement.effects.called),
             has_options=bool(statement.written.options),

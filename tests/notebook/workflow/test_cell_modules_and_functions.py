@@ -39,11 +39,12 @@ def test_a_function_of_a_step_reads_the_variables_of_the_notebook(notebook):
     assert notebook.shell.ev("shifted(1), shifted.__doc__, shifted.__annotations__") == (12, "Add.", {"v": int})
 
 
-def test_a_message_names_a_list_of_functions_that_read_the_variable_of_their_loop(notebook):
-    _, kept = notebook.both_as_workflow("made = []", "for i in range(3):\n  made.append(lambda v: v + i)")
+def test_a_list_of_functions_reads_the_variable_of_their_loop(notebook):
     _, used = notebook.both_as_workflow("made = []", "for i in range(3):\n  made.extend(map(lambda v: v + i, [1]))")
+    notebook.both_as_workflow("made = []", "for i in range(3):\n  made.append(lambda v: v + i)")
+    notebook.run("i = 10")
 
-    assert "line 2: a function in 'made' keeps the last value of 'i'" in kept.said
+    assert notebook.shell.ev("[function(1) for function in made]") == [11, 11, 11]
     assert used.said == ""
 
 

@@ -184,6 +184,22 @@ def test_a_result_holds_the_object_of_the_notebook_where_no_copy_can_be_replaced
     assert with_and_without_magic(notebook, SET_UP, "got = gadgets.wrap(rows)", look) == [[7, 1], [7, 1]]
 
 
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "made = []\nfor k in (1, 2):\n    made.append(lambda x: x * scale)",
+        "made = []\nfor k in (1, 2):\n    made.append(lambda x: x * scale * k)",
+        "made = list(sorted([lambda x: x * scale], key=id))",
+    ],
+)
+def test_functions_in_a_list_see_later_values_of_their_variables(notebook, cell):
+    look = "globals().update(scale=5, k=7) or [function(1) for function in made]"
+
+    plain, seen = with_and_without_magic(notebook, "scale = 2", cell, look)
+
+    assert seen == plain
+
+
 @pytest.mark.parametrize("read", ["run['total']", "run.wait()", "run.ref('total')"])
 def test_a_detached_run_refuses_its_result_before_any_cell_has_checked_it(notebook, read):
     notebook.begin(SET_UP)
