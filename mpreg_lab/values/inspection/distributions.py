@@ -33,7 +33,13 @@ def version_of(package: str) -> str:
         return sys.version
     if package == _PACKAGE:
         return "0.1.0"  # An upgrade keeps cached results. Keys have a format number for changes that affect them.
-    return " ".join(sorted({distribution.version for distribution in distributions_of(package).values()}))
+    from importlib import metadata  # The import takes 20 ms, and only the cache needs it.
+
+    versions = set()
+    for name in distributions_of(package):
+        with suppress(metadata.PackageNotFoundError):  # Its folder has another name, or it was just removed.
+            versions.add(metadata.version(name))
+    return " ".join(sorted(versions))
 
 
 def installation_of(packages: Collection[str]) -> str:
