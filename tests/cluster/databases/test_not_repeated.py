@@ -7,7 +7,7 @@ pytestmark = pytest.mark.slow
 SQLALCHEMY = """
 def book(n):
     with sa.create_engine(URL, poolclass=sa.NullPool).begin() as connection:
-        connection.execute(sa.text(f"insert into bookings values ({n})"))
+        connection.execute(sa.text(f"select book({n})"))
 """
 WITHOUT_DRIVER = """
 import ctypes, socket
@@ -23,7 +23,7 @@ def ask(number, message):
         pass
     return number
 def book(n):
-    query = f"insert into bookings values ({{n}})\\0".encode()
+    query = f"select book({{n}})\\0".encode()
     ask(descriptor(), b"Q" + (len(query) + 4).to_bytes(4) + query)
 """
 WAYS = {
@@ -38,7 +38,7 @@ WAYS = {
             libpq = ctypes.CDLL("libpq.so.5")
             libpq.PQconnectdb.restype = ctypes.c_void_p
             connection = ctypes.c_void_p(libpq.PQconnectdb(DSN.encode()))
-            libpq.PQexec(connection, f"insert into bookings values ({n})".encode())
+            libpq.PQexec(connection, f"select book({n})".encode())
             libpq.PQfinish(connection)
     """,
     "SQLAlchemy": SQLALCHEMY,
@@ -52,13 +52,13 @@ WAYS = {
             return sa.create_engine(UNIX_URL)
         def book(n):
             with engine().begin() as connection:
-                connection.execute(sa.text(f"insert into bookings values ({n})"))
+                connection.execute(sa.text(f"select book({n})"))
     """,
     "an import in the function": """
         def book(n):
             import psycopg
             with psycopg.connect(UNIX_DSN) as connection:
-                connection.execute(f"insert into bookings values ({n})")
+                connection.execute(f"select book({n})")
     """,
     "a module of the user": f"""
         with open("shop.py", "w") as file:
@@ -79,6 +79,8 @@ def process(n):
 @pytest.fixture(autouse=True)
 def bookings(postgres):
     postgres.sql("drop table if exists bookings; create table bookings(n int)")
+    # A visible `insert` would keep the loops in order.
+    postgres.sql("create or replace function book(int) returns void as 'insert into bookings values ($1)' language sql")
     return lambda: [int(n) for n in postgres.sql("select n from bookings where n >= 0 order by n")]
 
 
@@ -135,7 +137,7 @@ DOUBTS = {
 def test_no_doubt_about_an_iteration_repeats_it(notebook, bookings, doubt):
     lines, message = DOUBTS[doubt]
     notebook.run(f"{SQLALCHEMY}{UNUSUAL}seen = []\ndef process(n):\n    book(n)\n    {lines}")
-    fails = "sent" in doubt or "lost" in doubt
+    fails = message is not None
 
     shown = notebook.run("%%mpreg_parallel --always\ndone = [process(n) for n in range(4)]", fails=fails)
 
