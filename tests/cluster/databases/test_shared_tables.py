@@ -20,15 +20,14 @@ orders = pd.Series(range(4))
 """
 LOOP = "out = []\nfor n in range(4):\n    out.append(WORK(n))"
 PARALLEL = [
-    f"%%mpreg_parallel --always\n{LOOP}",
-    "%%mpreg_parallel --always --threads\nout = [WORK(n) for n in range(4)]",
-    "%%mpreg_parallel --always\nout = orders.apply(WORK)",
-    "%%mpreg_parallel --always\ndef twice():\n    for n in range(4):\n        WORK(n)\ntwice(), twice();",
     "mpreg_lab.parallel_map(WORK, range(4));",
     "list(cluster.map(lambda n: WORK(n), range(4)));",
     "cluster.apply(orders, WORK);",
 ]
 IN_ORDER = [
+    f"%%mpreg_parallel --always\n{LOOP}",
+    "%%mpreg_parallel --always\nout = list(orders.apply(WORK))",
+    "%%mpreg_parallel --always\ndef four():\n    return [WORK(n) for n in range(4)]\nout = four()",
     f"%%mpreg_parallel --always --jobs 1\n{LOOP}",
     "%%mpreg_parallel --always\nout = []\nfor n in range(4):\n    time.sleep(0)\n    out.append(WORK(len(out)))",
     f"%%mpreg_workflow --plain\n{LOOP}",
@@ -63,18 +62,18 @@ def test_the_work_may_not_read_what_a_line_in_the_notebook_writes(notebook):
     loop = "out = []\nfor n in range(4):\n    left = sql('select n from stock')\n"
     loop += "    out.append(sql(f'update stock set n = {left - len(out)}'))"
 
-    assert WARNING in notebook.run(f"%%mpreg_parallel --always\n{loop}")
-    assert WARNING not in notebook.run(f"%%mpreg_parallel --always --independent\n{loop}")
+    notebook.run(f"%%mpreg_parallel --always\n{loop}")
+
+    assert notebook.run("print(sql('select n from stock'))") == "3"
 
 
 @pytest.mark.parametrize(
     "cell",
     [
-        "%%mpreg_parallel --always\nout = [WORK(n) for n in range(4)]",
         "%%mpreg_workflow --plain\nout = [WORK(n) | retries(1) for n in range(4)]",
         "mpreg_lab.parallel_map(WORK, range(4));",
     ],
-    ids=["parallel", "workflow", "map"],
+    ids=["workflow", "map"],
 )
 def test_only_independent_items_are_advised_to_use_threads(notebook, cell):
     # Whether items have mostly waited depends on the load of the machine.

@@ -289,17 +289,15 @@ def test_the_first_iteration_makes_the_folder_for_the_others(notebook):
     assert notebook.compare(setup, "v = [f(i) for i in range(4)]", "").error is None
 
 
-def test_work_that_a_repeat_would_change_gets_a_warning(notebook):
+def test_work_that_a_repeat_would_change_is_undone_or_runs_in_order(notebook):
     hidden = "getattr(seen, 'append')(i)\n  os.path.exists(f'{i}') or open(f'{i}', 'w').close()"
     database = "with closing(sqlite3.connect('db', timeout=30)) as db, db:\n    db.execute(f'create table t{i} (x)')"
-    for body, cause in ((hidden, "'seen'"), (database, "'db'")):
-        notebook.begin(
-            f"import sqlite3\nfrom contextlib import closing\nseen = []\ndef f(i):\n  {body}\n  return slow(i)"
-        )
+    for body, cause in ((hidden, "'seen'"), (database, "database")):
+        setup = f"import sqlite3\nfrom contextlib import closing\nseen = []\ndef f(i):\n  {body}\n  return slow(i)"
 
-        seen = notebook.run("%%mpreg_parallel\nv = [f(i) for i in range(3)]")
+        seen = notebook.compare(setup, "v = [f(i) for i in range(3)]")
 
-        assert (seen.here, "warning" in seen.said, cause in seen.said) == (0, True, True), seen.said
+        assert (seen.here, cause in seen.reasons[0]) == (3, True), seen.reasons
 
 
 def test_the_next_execution_knows_what_the_check_has_found(notebook):
@@ -323,10 +321,9 @@ def test_work_that_has_started_a_program_is_not_repeated(notebook):
 
     seen = notebook.run("%%mpreg_parallel\nv = [f(i) for i in range(2)]")
 
-    assert seen.here == 0
-    assert seen.said.count("warning") == 1
-    assert "'seen'" in seen.said
-    assert "subprocess" in seen.said
+    assert (seen.here, type(seen.error).__name__, "v" in seen.variables) == (0, "RunError", False)
+    assert "'seen'" in str(seen.error)
+    assert "subprocess" in str(seen.error)
 
 
 def test_a_generator_that_reuses_its_item_gives_each_iteration_its_values(notebook):

@@ -8,7 +8,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 
 from mpreg_lab import runtime
@@ -52,7 +52,7 @@ class FileUndo:
 
     # --- questions ---
 
-    def changed_ahead(self, paths: Iterable[str], folders: Container[str], iteration: int) -> str:
+    def changed_ahead(self, paths: Iterable[str], folders: Collection[str], iteration: int) -> str:
         """Return a path that an iteration uses or lists, and that a later one has changed. Empty: there is none."""
         if (journal := self._used) is None:
             return ""
