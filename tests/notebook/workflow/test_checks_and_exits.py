@@ -199,15 +199,14 @@ def test_a_write_waits_for_the_checks_of_items(notebook, cell):
 
 
 @pytest.mark.parametrize(
-    ("line", "is_warned"), [("if not n: sys.exit(1)", True), ("only_small(0 * n)", False), ("print(n)", False)]
+    ("line", "is_refused"), [("if not n: sys.exit(1)", True), ("only_small(0 * n)", False), ("print(n)", False)]
 )
-def test_a_stage_that_cannot_wait_for_a_check_of_its_loop_gets_a_warning(notebook, line, is_warned):
+def test_a_stage_that_cannot_wait_for_a_check_of_its_loop_is_refused(notebook, line, is_refused):
     notebook.begin(SETUP)
 
-    notebook.run(f"%%mpreg_workflow -o run\nfor n in old:\n {line}\n publish(n, str(n)) | retries(1)")
+    seen = notebook.run(f"%%mpreg_workflow -o run\nfor n in old:\n {line}\n publish(n, str(n)) | retries(1)")
 
-    texts = [notice.text for notice in notebook.shell.user_ns["run"].notices]
-    assert any("check in line 3" in text for text in texts) == is_warned
+    assert ("check in line 3" in str(seen.error), not seen.files) == (is_refused, is_refused)
 
 
 @pytest.mark.parametrize(("last", "folders"), [(3, ["d1", "d2"]), (2, ["d1"])])
