@@ -33,7 +33,9 @@ from joblib.parallel import (
 from mpreg_lab import runtime, terminal
 from mpreg_lab.client.blocking import hide_internal_frames, wait
 from mpreg_lab.client.calls.futures import CallFuture, take_whole_output
+from mpreg_lab.client.calls.lookups import check_lookups
 from mpreg_lab.client.calls.open_run import OpenRun, open_run_of
+from mpreg_lab.client.calls.repeated_draws import Draws, PassedGenerators
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
 from mpreg_lab.engine.settings.caller_context import CallerContext
@@ -189,6 +191,9 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             began_s = runtime.thread_time()
             for task in func.items:
                 self._cluster._client.submitter.check_sets(*task)
+            calls.generators.note_items((function, *args, *named.values()) for function, args, named in func.items)
+            if func.items and not self._cluster._client.submitter.aio._share_values:
+                check_lookups(func.items[0][0], ((*args, *named.values()) for _, args, named in func.items))
             tasks.items = self._add_items(func.items, large)
             if tasks.items is None:
                 self._add_calls(func.items, large, tasks.calls)
@@ -528,6 +533,8 @@ class _Calls:
         self._unprinted: deque[_Tasks] = deque()
         self._printing = runtime.Lock()
         self._notes: set[str] = set()
+        self.generators = PassedGenerators()
+        self._draws = Draws(self.generators)
 
     def add(self, call: _Tasks) -> None:
         self._unprinted.append(call)
@@ -538,6 +545,8 @@ class _Calls:
     def print_output(self, ended: _Tasks) -> None:
         """Print the output of the batches that have ended, in their order. Only a failure does not wait for others."""
         with self._printing:
+            for printed in ended.output or ():
+                ended.error = ended.error or self._draws.error_for(printed)
             for call in tuple(self._unprinted) if ended.error is not None else self._ended_first():
                 while call.output:
                     printed = warn_again(call.output.pop(0), self._notes)

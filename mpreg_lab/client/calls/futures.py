@@ -31,6 +31,7 @@ from mpreg_lab.workflow.steps.containers import find
 
 from .call_runs import RunOfRows
 from .progress import Waiters, progress_of_calls
+from .repeated_draws import Draws, PassedGenerators
 
 E = TypeVar("E", bound=BaseException)
 
@@ -57,6 +58,7 @@ class CallFuture(Future[Result]):
     """The cluster, while only it has the result."""
     _fetch_error: Exception | None = None
     """Why the result could not be fetched before the cluster ended."""
+    generators: PassedGenerators | None = None
     _callbacks_done: runtime.Event | None = None
     _after_callbacks: Callable[[], object] | None = None
 
@@ -238,13 +240,16 @@ class CallFuture(Future[Result]):
 
     def _row_ended(self, row: SubmittedStep) -> None:
         run = _run_of(row)
+        error = None
         if printed := run.table.printed.get(row.key):
+            if self.generators is not None:
+                error = _draws.setdefault(run, Draws(self.generators)).error_for(printed)
             deliver(printed, waits=False)  # Now, because the result may never be requested.
             self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
         if run.was_cancelled(row.key):
             self.cancel()
         else:
-            self.end(None if run.replaces(row.key) else run.error_of(row.key))
+            self.end(None if run.replaces(row.key) else run.error_of(row.key) or error)
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def end(self, error: Exception | None) -> None:
@@ -341,6 +346,7 @@ def with_exit(error: E) -> E | RemoteError:
 
 _notes: WeakKeyDictionary[RowRun, set[str]] = WeakKeyDictionary()
 """The notes that the calls of each run have printed."""
+_draws: WeakKeyDictionary[RowRun, Draws] = WeakKeyDictionary()
 
 
 def take_whole_output(future: CallFuture) -> str:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import itertools
 import re
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from types import FunctionType, GeneratorType
 from typing import Any
 
@@ -46,6 +46,7 @@ def steady(
     originals: Originals | None = None,
     locks: ItemLocks | None = None,
     ahead: ReadAhead | None = None,
+    see: Callable[[Any], object] = lambda _: None,
 ) -> list[Iterable[Any]]:
     """Return iterables whose items do not change when later ones are read.
 
@@ -57,6 +58,7 @@ def steady(
         originals: Receives each copy and its original, if the calls should get the caller's own objects.
         locks: Sees each item before it is copied for other processes.
         ahead: Receives the iterators. Its caller must judge what they do.
+        see: Receives the first items of an iterator, before they are copied.
     """
     ahead = ahead or ReadAhead((), Snapshots(is_pickled=is_pickled, shares_values=shares_values))
     # One iterator could change the items of another.
@@ -68,7 +70,7 @@ def steady(
         items = ahead.add(source) if needs_copies else source
         if locks is not None and is_pickled:
             items = locks.watched(items)
-        found.append(_Copies(ahead, noting).of(iter(items)) if needs_copies else items)
+        found.append(_Copies(ahead, noting).of(iter(items), see) if needs_copies else items)
     return found
 
 
@@ -177,8 +179,12 @@ class _Copies:
         self._snapshots = ahead.snapshots
         self._last: OrderedDict[int, tuple[Any, Any]] = OrderedDict() if originals is None else originals.recent
 
-    def of(self, items: Iterator[Any]) -> Iterator[Any]:
+    def of(self, items: Iterator[Any], see: Callable[[Any], object]) -> Iterator[Any]:
+        unseen = _FEW_ITEMS
         for item in items:
+            if unseen:
+                unseen -= 1
+                see(item)
             copy = item if type(item) in _CONSTANTS else self.copy(item)
             del item  # `Originals` counts the references to it.
             yield copy

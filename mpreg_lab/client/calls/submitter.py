@@ -11,7 +11,7 @@ from contextlib import suppress
 from contextvars import ContextVar
 from functools import cache, partial
 from itertools import chain
-from types import MethodType
+from types import FunctionType, MethodType
 from typing import Any, NamedTuple, Protocol, TypeVar
 
 from msgspec.structs import replace
@@ -61,6 +61,8 @@ from .call_runs import FuturesRun
 from .futures import CallFuture, futures_in
 from .inputs import blocks_of_originals
 from .item_packer import ItemPacker
+from .lookups import check_lookups
+from .repeated_draws import PassedGenerators
 from .set_orders import SetOrders
 
 T = TypeVar("T")
@@ -117,6 +119,7 @@ class Submitter:
         self._choosing = runtime.Lock()
         self._lock_owners = LockOwners()
         self._sets = SetOrders()
+        self._generators = PassedGenerators()
         self.is_shut_down = False
         self.needs_rows: Callable[[set[type]], bool] | None = None
         """Returns whether items of these classes must stay out of blocks, because the cluster places them itself."""
@@ -200,6 +203,7 @@ class Submitter:
             self._claim_locks(function.__self__)
         # First, because the function and the arguments that are sent can be copies.
         self.check_sets(function, args, kwargs)
+        given = function
         callees = self.placements.called_by(function, (*args, *kwargs.values())) if self.placements.places else None
         function = self.offered(function, waits=waits)
         if waits and (functions := self.aio._functions) is not None:
@@ -207,7 +211,11 @@ class Submitter:
             kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
         name = function if isinstance(function, str) else name_of(function)
         future = CallFuture()
+        future.generators = self._generators
         try:
+            if not self.aio._share_values and (kwargs or type(given) is not FunctionType or not are_plain(args)):
+                self._generators.note((given, *args, *kwargs.values()), forgets_equal=True)
+                check_lookups(given, [(*args, *kwargs.values())])
             future.on_end(partial(self._call_ended, future))
             self.calls.add(future)
             if isinstance(function, str):

@@ -9,7 +9,7 @@ Only one thread at a time adds items. They are pending before their run sends th
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
 from inspect import iscoroutinefunction
@@ -23,6 +23,8 @@ from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import checking_arguments
 from mpreg_lab.client.calls.futures import futures_in
 from mpreg_lab.client.calls.inputs import unpacked
+from mpreg_lab.client.calls.lookups import check_lookups
+from mpreg_lab.client.calls.repeated_draws import PassedGenerators
 from mpreg_lab.client.calls.set_orders import SetOrders
 from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
 from mpreg_lab.client.runs.changed_files import may_change_files
@@ -105,6 +107,7 @@ class ItemAdder:
             self._of_loop = replace(self._of_loop, notes_files=True)
         self.notes: set[str] = set()
         self.locks = ItemLocks(star=call.settings.star)
+        self.generators = PassedGenerators()
         self.finds_callees = True
         self._sets = SetOrders()
         self._callees: set[str] = set()
@@ -155,10 +158,23 @@ class ItemAdder:
     def _add_calls(self, calls: FlatArguments | TableBlocks) -> None:
         if calls and self.finds_callees:
             self._check_sets(calls)
+            if isinstance(calls, FlatArguments):
+                self.generators.note_items(calls)
+                self.check_lookups(calls)
         if calls and not self._add_items(calls):
             arguments = calls.arguments() if isinstance(calls, TableBlocks) else calls
             for first in range(0, len(arguments), MAX_STEPS):
                 self._add_steps(arguments[first : first + MAX_STEPS])
+
+    def check_lookups(self, calls: Iterable[Iterable[Any]]) -> None:
+        """Raise if the function would look for copies of these items among their originals."""
+        if not (self.call.settings.share_values or self._client.aio._share_values):
+            check_lookups(self.call.called(self._owner), calls)
+
+    def see_original(self, item: Any) -> None:
+        """Look at an item of an iterator, of which a copy will be added."""
+        self.generators.note_items([(item,)])
+        self.check_lookups([(item,)])
 
     def _check_sets(self, calls: FlatArguments | TableBlocks) -> None:
         arguments: dict[int, Sequence[Any]]
@@ -274,7 +290,7 @@ def _batch_size(call: CommonCall) -> int:
 
 def _may_share_files(call: CommonCall, owner: RunOwner) -> bool:
     """Whether calls can run at the same time, and their code may change files. Watching them slows brief ones."""
-    return call.settings.n_jobs != 1 and may_change_files(call.called(owner))
+    return 1 not in (call.settings.n_jobs, call.options.get("limit")) and may_change_files(call.called(owner))
 
 
 def _of_loop(client: Submitter, settings: LoopSettings, *, is_in_open_run: bool) -> OfLoop:

@@ -20,6 +20,7 @@ from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.blocking import checking_arguments, hide_internal_frames, their_frames
 from mpreg_lab.client.calls.advice import advise
 from mpreg_lab.client.calls.progress import EVERY_S, MOMENT_S, Progress
+from mpreg_lab.client.calls.repeated_draws import Draws
 from mpreg_lab.client.calls.submitter import Submitter, with_keys
 from mpreg_lab.client.history import keep_failure
 from mpreg_lab.client.runs.rows import RowRun
@@ -27,6 +28,7 @@ from mpreg_lab.client.runs.stuck import running_note
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.seeds import seed_of_inner_loop
+from mpreg_lab.errors import RunError
 from mpreg_lab.step_context import release_slot
 from mpreg_lab.support.loop_thread import on_node_loop
 from mpreg_lab.support.public import public_dir
@@ -156,6 +158,8 @@ class MapLoop:
 
     _pending_type = PendingItems
     _failures_type = ItemFailures
+    _refuses = True
+    """Whether it raises if its calls have disturbed each other."""
 
     def __init__(
         self,
@@ -201,14 +205,17 @@ class MapLoop:
 
         self.so_far = ResultsSoFar(is_endless=is_endless)
         call = CommonCall(function, options, settings, chunksize, waits)
+        self.shared_table = _shared_table(call, owner, iterables)
+        if self.shared_table:
+            _run_in_order(call, self.shared_table, has_own_run=not is_endless and fan_out.open_run is None)
         self._adder = ItemAdder(owner, call, fan_out, self._pending, self.so_far)
-        self._files = SharedFiles(name, client.members) if self._adder.notes_files else None
+        self._files = SharedFiles(name, call.called(owner), client.members) if self._adder.notes_files else None
+        self._draws = Draws(self._adder.generators)
         buffered = None if buffersize is None else buffersize * chunksize
         self._reader = ItemReader(iterables, buffered, self._adder, self._pending)
         self.arrived: list[Any] = []
         self.is_read_at_once = False
         self._cookies: CookieWatch | None = None
-        self.shared_table = _checked_table(call, owner, iterables)
         self._processor_s = runtime.process_time()
 
     def start(self) -> MapResults:
@@ -266,10 +273,8 @@ class MapLoop:
                             self._write(printed[key])
                         most = self._count_before_output(printed, range(key, key + most))
                     self.arrived += reversed(runs.take_range(run, range(key, key + most)))
-                    if self._files is not None:
-                        # The call that has disturbed a failed one can be a later one.
-                        has_failed = not run.table.status[key].succeeded
-                        self._files.add(run, [*printed] if has_failed else range(key, key + max(1, len(self.arrived))))
+                    if printed:
+                        self._check(run, range(key, key + max(1, len(self.arrived))))
                     if self.arrived:
                         if printed and self.is_read_at_once:
                             later = map(printed.get, range(key + 1, key + len(self.arrived)))
@@ -294,6 +299,21 @@ class MapLoop:
             pending.stop_watching()
             if pending.ranges:
                 self._owner.call_soon(self.cancel)  # The garbage collector may be the caller.
+
+    def _check(self, run: RowRun, keys: range) -> None:
+        """Raise if the next results cannot be trusted. None of the loop is handed over from then on."""
+        printed = run.table.printed
+        error: RunError | None = None
+        if self._files is not None:
+            # The call that has disturbed a failed one can be a later one.
+            error = self._files.error_for(run, keys if run.table.status[keys[0]].succeeded else [*printed])
+        for key in filter(printed.__contains__, keys):
+            error = error or self._draws.error_for(printed[key])
+        if error is not None and self._refuses:
+            self.arrived.clear()
+            self.so_far.ranges = []
+            self.cancel_and_wait()
+            raise error
 
     def _write(self, printed: str) -> None:
         notes = self._adder.notes
@@ -379,23 +399,26 @@ class MapLoop:
         return not (call.settings.threads or is_bound or self.shared_table or self._client.cluster() is None)
 
 
-def _checked_table(call: CommonCall, owner: RunOwner, iterables: Iterables) -> str:
-    """Return a table of a database that the calls read and write, and warn if they overlap. Empty: none is known."""
+def _shared_table(call: CommonCall, owner: RunOwner, iterables: Iterables) -> str:
+    """Return a table of a database that the calls read and write. Empty: none is known."""
     function = call.called(owner) if iterables else None
     if function is None or not may_write_tables(function):
         return ""
     from mpreg_lab.cells.reading.tables import table_of_calls  # Few loops need the reader of code.
 
-    table = table_of_calls(function)
     size = len(iterables) if isinstance(iterables, TableBlocks) else length_of_shortest(iterables)
-    if table and size != 0 and 1 not in (size, call.settings.n_jobs, call.options.get("limit")):
-        warn_caller(
-            f"the calls of {name_of(function)!r} run in parallel, but read and write the table {table!r} of a "
-            "database. The result may differ from that of plain Python. If they use the same rows, use a plain loop, "
-            "or n_jobs=1",
-            RuntimeWarning,
-        )
-    return table
+    return "" if size in (0, 1) else table_of_calls(function)
+
+
+def _run_in_order(call: CommonCall, table: str, *, has_own_run: bool) -> None:
+    """Let one call run at a time, because each may need the rows of those before it."""
+    if 1 in (call.settings.n_jobs, call.options.get("limit")):
+        return
+    terminal.say(f"the calls read and write the table {table!r} of a database, so they run one after another")
+    if has_own_run:
+        call.settings = call.settings._replace(n_jobs=1)
+    else:
+        call.options = with_keys(call.options | {"limit": 1}, call.function)
 
 
 def _options_of_steps(

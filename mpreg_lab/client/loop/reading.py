@@ -89,6 +89,7 @@ class ItemReader:
             originals=self._originals,
             locks=self._adder.locks,
             ahead=ahead,
+            see=self._adder.see_original,
         )
         self._ahead = ahead if ahead.has_sources else None
         if self._buffered is not None:

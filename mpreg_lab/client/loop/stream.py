@@ -97,6 +97,7 @@ class Stream(MapLoop):
     _pending: _WithdrawnItems
     _pending_type = _WithdrawnItems
     _failures_type = _YieldedFailures
+    _refuses = False  # The cell has its own checks, and can repeat the calls.
 
     def __init__(
         self,

@@ -16,20 +16,21 @@ from contextlib import suppress
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
+from mpreg_lab.engine.output import current_output
 from mpreg_lab.step_context import current_step
 from mpreg_lab.types import RunId
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, with_generators
 from mpreg_lab.values.comparing.parts import Part, Parts
-from mpreg_lab.values.copies import reducers
+from mpreg_lab.values.copies import differences, reducers
 from mpreg_lab.values.copies.differences import (
     generator_state,
     generators_in_arguments,
-    has_warned_of_draws,
     warn_of_draws,
     warn_of_repeats,
 )
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import module_of
+from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.wrappers import layers_of
 
 from .known_functions import Known
@@ -52,6 +53,13 @@ class _Found(NamedTuple):
     is_global: bool
 
 
+def _note_draw(name: str) -> None:
+    if (output := current_output()) is not None:
+        output.add_notice(Findings(drawn=(name,)))
+
+
+differences.note_draw = _note_draw
+
 _first_runs: dict[str, RunId] = {}
 """The run in which this process has first seen each global variable that is a generator."""
 
@@ -67,45 +75,50 @@ def watch_draws(work: Work, called: Called) -> Watch | None:
     known.generators_run = run
     known.generators_function = _weak(function)
     known.arrivals = arrivals
+    announced: set[str] = set()
     if work.copies == "all" and not work.has_function_of_loop:
         # The notebook has warned of the generators among its variables when it first sent the function.
-        found = [each for each in found if not each.is_global or _first_runs.setdefault(each.name, run) != run]
+        announced = {each.name for each in found if each.is_global and _first_runs.setdefault(each.name, run) == run}
     if not found:
         return None
     states = [(each, generator_state(each.generator)) for each in found]
-    return _Draws(function, states, set(map(id, generators_in_arguments())))
+    return _Draws(function, states, set(map(id, generators_in_arguments())), announced)
 
 
 class _Draws(Watch):
-    """Compares the states of generators after each call, until it has warned.
+    """Compares the states of generators after each call.
 
     Args:
         of_this_call: The addresses of the generators that were copied for the current call alone.
+        announced: The variables that need no warning.
     """
 
-    def __init__(self, function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int]) -> None:
+    def __init__(
+        self, function: Any, states: list[tuple[_Found, bytes]], of_this_call: set[int], announced: set[str]
+    ) -> None:
+        self._announced = announced
         self._function = function
         self._states = states
         self._of_this_call = of_this_call
 
     def after_each(self, result: Any) -> None:
         step = current_step()
-        for found, before in self._states:
-            if generator_state(found.generator) == before:
+        for position, (found, before) in enumerate(self._states):
+            if (now := generator_state(found.generator)) == before:
                 continue
-            if id(found.generator) not in self._of_this_call:
+            self._states[position] = found, now
+            if found.name in self._announced:
+                _note_draw(repr(found.name))
+            elif id(found.generator) not in self._of_this_call:
                 warn_of_draws(self._function, step.run, found.name)
             # A single call may use up its own copy.
             elif _LATER_ITEM.fullmatch(step.step) and not _holds_item(self._function):
                 warn_of_repeats(self._function, step.run)
-            else:
-                continue
-            self._states.clear()
 
 
 def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
     if known.has_generators:
-        return has_warned_of_draws(function, run)
+        return False
     if known.arrivals != reducers.arrivals:
         return False
     # A function that is sent with each call is a new object each time.

@@ -38,6 +38,7 @@ from .seeded_imports import watch_draws_after_imports
 from .shared_connections import watch_connections
 from .shared_generators import watch_seeding
 from .step_watch import has_only_files, watch_files, watch_step
+from .temporary_results import watch_temporary_results
 from .watch import Called, Watch, Work
 
 Entrance = Literal["call", "loop", "workflow cell", "parsed workflow", "parallel cell"]
@@ -77,6 +78,7 @@ TABLE = (
     Row(watch_seeding, _MOST, "no seed"),
     Row(watch_variables, ("call", "loop", "parsed workflow"), "copies"),
     Row(watch_draws_after_imports, _MOST, "copies"),
+    Row(watch_temporary_results, _MOST, "copies"),
     Row(watch_locks, _MOST, "copies"),
     Row(watch_locks_in_arguments, _MOST, "async"),
     Row(watch_arguments, ("loop", "parallel cell"), "always"),

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import pickle
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator
@@ -28,6 +29,12 @@ OWN_GENERATOR = (
     "np.random.default_rng(mpreg_lab.current_step().seed)"
 )
 """The remedy for copies of a generator. It holds whether or not the loop has a seed."""
+
+OF_ARGUMENTS = "state "
+"""Begins the name of a generator in the arguments."""
+
+note_draw: Callable[[str], None] = lambda _: None  # noqa: E731  # `engine.calling.copied_generators` replaces it.
+"""Adds the name of a generator to the findings of the current step. Its caller raises if another step has it too."""
 
 has_program = True
 """False in a process that only runs steps."""
@@ -101,6 +108,7 @@ def check_arguments(function: Callable[..., Any], run: str, step: str) -> None:
     for position, (generator, before) in enumerate(watched.generators):
         if generator_state(generator) == before:
             continue
+        note_draw("their function or its arguments" if position < watched.bound_generators else _name_of_state(before))
         if position < watched.bound_generators or _first(run, before, step) != step:
             warn_of_repeats(function, run)
     if watched.markers and type(function := user_function(function)) is FunctionType:
@@ -152,6 +160,7 @@ def warn_of_repeats(function: Any, run: str) -> None:
 
 def warn_of_draws(function: Any, run: str, variable: str) -> None:
     """Like `warn_of_repeats`, for a generator that the steps of a node share."""
+    note_draw(repr(variable))
     if _is_first(run, ("random", identity_of(function))):
         _first(run, "random", True)
         _warn_of_random(
@@ -159,11 +168,6 @@ def warn_of_draws(function: Any, run: str, variable: str) -> None:
             f"{_name_of(function)}() {_DRAWS_FROM} {variable!r}. Each node has a copy of it, so "
             f"steps can draw the same random numbers. {OWN_GENERATOR}",
         )
-
-
-def has_warned_of_draws(function: Any, run: str) -> bool:
-    """Whether this process has issued one of these two warnings."""
-    return (run, hash(("random", identity_of(function)))) in _seen
 
 
 def unwrapped(function: Any) -> Any:
@@ -277,6 +281,15 @@ def generator_state(generator: Any) -> bytes:
         return pickle.dumps(generator.__reduce__()[2] if read is None else read(generator))
     except Exception:  # noqa: BLE001 - runs code of a subclass, which may have no state that can be copied
         return b""
+
+
+def name_of_state(generator: Any) -> str:
+    """Return what `note_draw` receives if a step draws from its copy of an argument."""
+    return _name_of_state(generator_state(generator))
+
+
+def _name_of_state(state: bytes) -> str:
+    return OF_ARGUMENTS + hashlib.blake2b(state, digest_size=8).hexdigest()
 
 
 def _marker_state(value: Any) -> Any:

@@ -107,6 +107,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
         states: For each global generator that it has seeded on a node process, the state that it has left: see
             `left_states`. Empty: it has undone its seed.
         doubts: Its notices about results. Filters of warnings decide whether these are shown, but not what follows.
+        drawn: The copies of random generators from which it has drawn: see `note_draw`.
     """
 
     arguments: tuple[ChangedArgument, ...] = ()
@@ -118,6 +119,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     stamped: tuple[StampedFile, ...] = ()
     states: tuple[tuple[str, bytes], ...] = ()
     doubts: tuple[Notice, ...] = ()
+    drawn: tuple[str, ...] = ()
 
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""

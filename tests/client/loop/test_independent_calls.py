@@ -1,0 +1,139 @@
+"""Calls that would disturb each other, or whose copies would give a wrong value, raise or run in order."""
+
+import random
+import sqlite3
+from contextlib import closing
+
+import joblib
+import numpy as np
+import pytest
+
+from mpreg_lab import LocalCluster
+from mpreg_lab.errors import RunError
+
+pytestmark = pytest.mark.filterwarnings("ignore")
+
+CODE = """
+import json, os, sqlite3, tempfile
+from pathlib import Path
+import numpy as np
+
+rng = np.random.default_rng(0)
+def draw(_): return rng.random()
+def draw_from(generator): return generator.random()
+def draw_in(item): return item["rng"].random()
+
+class Team: ...
+teams = [Team() for _ in range(4)]
+seeded, points = {teams[1]}, dict.fromkeys(teams, 1)
+def is_seeded(team): return team in seeded
+def points_of(team): return points.get(team, 0)
+def all_points(team): return sum(points[other] for other in points)
+
+def folder(_): return {"folder": tempfile.TemporaryDirectory()}
+def inside(_):
+    with tempfile.TemporaryDirectory() as name:
+        return [os.path.isdir(name)]
+
+def scratch(number):
+    Path(FOLDER, "scratch").write_text(str(number))
+    return Path(FOLDER, "scratch").read_text()
+def update(number):
+    path = Path(FOLDER, "entries")
+    old = path.read_text() if path.exists() else ""
+    path.write_text(old + str(number))
+def download(number):
+    path = Path(FOLDER, "download")
+    if not path.exists():
+        path.write_text("data")
+    return len(path.read_text()) * 0 + number
+
+def reserve(number):
+    with sqlite3.connect(FOLDER + "/shop.db") as connection:
+        (left,) = connection.execute("select n from stock").fetchone()
+        connection.execute("update stock set n = ?", (left - 1,))
+    connection.close()
+    return left
+"""
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(2, processes=True, slots=1) as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def names(tmp_path):
+    names = {"__name__": "__main__", "FOLDER": str(tmp_path)}
+    (tmp_path / "cell.py").write_text(CODE)
+    exec(compile(CODE, tmp_path / "cell.py", "exec"), names)
+    return names
+
+
+def with_joblib(cluster, function, items):
+    with joblib.parallel_config("mpreg", cluster=cluster):
+        return joblib.Parallel(n_jobs=2, batch_size=1)(joblib.delayed(function)(item) for item in items)
+
+
+@pytest.fixture(params=["map", "generator", "submit", "joblib"])
+def loop(request, cluster):
+    return {
+        "map": lambda function, items: list(cluster.map(function, items)),
+        "generator": lambda function, items: list(cluster.map(function, (item for item in items))),
+        "submit": lambda function, items: [each.result() for each in [cluster.submit(function, x) for x in items]],
+        "joblib": lambda function, items: with_joblib(cluster, function, items),
+    }[request.param]
+
+
+def test_draws_from_copies_of_a_variable_raise(loop, names):
+    with pytest.raises(RunError, match=r"'rng'.*same random numbers"):
+        loop(names["draw"], range(6))
+
+
+@pytest.mark.parametrize("kind", [np.random.default_rng, np.random.RandomState, random.Random])
+def test_draws_from_copies_of_an_argument_raise(loop, names, kind):
+    names["rng"] = kind(1)
+
+    with pytest.raises(RunError, match="same random numbers"):
+        loop(names["draw_in"], [{"rng": names["rng"]}, {"rng": names["rng"]}])
+
+
+def test_generators_with_one_seed_may_draw_equal_numbers(loop, names):
+    generators = [np.random.default_rng(5) for _ in range(4)]
+
+    assert loop(names["draw_from"], generators) == [np.random.default_rng(5).random()] * 4
+
+
+@pytest.mark.parametrize("function", ["is_seeded", "points_of"])
+def test_a_lookup_of_a_copied_item_raises(loop, names, function):
+    with pytest.raises(RunError, match="__eq__"):
+        loop(names[function], names["teams"])
+
+
+def test_a_function_may_read_the_collection_of_its_item(loop, names):
+    assert loop(names["all_points"], names["teams"]) == [4] * 4
+
+
+def test_a_returned_temporary_directory_raises(loop, names):
+    with pytest.raises(RunError, match="mkdtemp"):
+        loop(names["folder"], range(2))
+    assert loop(names["inside"], range(2)) == [[True]] * 2
+
+
+@pytest.mark.parametrize("function", ["scratch", "update"])
+def test_a_shared_file_raises(cluster, names, function):
+    with pytest.raises(RunError, match="another has used it"):
+        list(cluster.map(names[function], range(6)))
+
+
+def test_a_file_that_is_made_once_may_be_shared(cluster, names):
+    assert list(cluster.map(names["download"], range(6))) == [*range(6)]
+
+
+@pytest.mark.parametrize("buffersize", [None, 4])
+def test_calls_that_read_and_write_one_table_run_in_order(cluster, names, tmp_path, buffersize):
+    with closing(sqlite3.connect(tmp_path / "shop.db")) as connection, connection:
+        connection.execute("create table stock as select 20 as n")
+
+    assert list(cluster.map(names["reserve"], range(12), buffersize=buffersize)) == [*range(20, 8, -1)]
