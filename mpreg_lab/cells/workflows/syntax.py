@@ -41,6 +41,7 @@ from .placed_arguments import called_in, consumes_map, parts_for_notebook
 
 FILENAME = "<workflow>"
 """The file name of the text in tracebacks and warnings."""
+_LISTING = "mpreg_lab.engine.items.fan_outs"
 _LINE_FILE = "<workflow %08x>"
 """The file name of the code of a line, with a checksum. Tracebacks find source code by file name."""
 
@@ -586,11 +587,8 @@ class Line:
         else:
             names: list[ast.expr] = [ast.Name(name, ast.Load()) for name in variables]
             item = names[0] if len(names) == 1 else ast.Tuple(names, ast.Load())
-            if self.whole is None:
-                values = self._as_function(ast.copy_location(ast.GeneratorExp(item, fan_out.generators), fan_out))
-                _limit_items(cast("ast.Lambda", values[0]))
-            else:
-                values = self._as_function(ast.copy_location(ast.ListComp(item, fan_out.generators), fan_out))
+            values = self._as_function(ast.copy_location(ast.GeneratorExp(item, fan_out.generators), fan_out))
+            _list_items(cast("ast.Lambda", values[0]), MAX_STEPS + 1 if self.whole is None else None)
             self.items = self._compiled(ast.copy_location(ast.Tuple(values, ast.Load()), fan_out))
         self._kinds.update(dict.fromkeys(variables, "member"))
         function, call = self._call(fan_out.elt)
@@ -912,14 +910,15 @@ def _has_constant_keys(node: ast.expr) -> bool:
     return True
 
 
-def _limit_items(function: ast.Lambda) -> None:
-    """Let a function that returns a generator return a list instead, with at most one item more than a fan-out has.
+def _list_items(function: ast.Lambda, most: int | None) -> None:
+    """Let a function that returns a generator return a list instead, in which each item has the state of its turn.
 
     The code uses no variable, because it runs on a node, and the notebook can redefine names such as `list`.
     """
-    module = ast.Call(ast.Name("__import__", ast.Load()), [ast.Constant("itertools")], [])
-    items = ast.Call(ast.Attribute(module, "islice", ast.Load()), [function.body, ast.Constant(MAX_STEPS + 1)], [])
-    function.body = ast.copy_location(ast.List([ast.Starred(items, ast.Load())], ast.Load()), function.body)
+    listed: ast.expr = ast.Call(ast.Name("__import__", ast.Load()), [ast.Constant(_LISTING)], [])
+    for name in (*_LISTING.split(".")[1:], "listed"):
+        listed = ast.Attribute(listed, name, ast.Load())
+    function.body = ast.copy_location(ast.Call(listed, [function.body, ast.Constant(most)], []), function.body)
 
 
 def _noted(argument: ast.expr) -> ast.expr:

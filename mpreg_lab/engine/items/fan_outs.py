@@ -12,6 +12,7 @@ from types import GeneratorType
 from typing import Any
 
 from mpreg_lab.cells.reading import kinds
+from mpreg_lab.errors import RunError
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.copying import IMMUTABLE, Memo
 from mpreg_lab.values.copies.sizes import estimated_bytes
@@ -207,8 +208,13 @@ def listed(items: GeneratorType[Any, None, None], most: int | None = None) -> li
             found.append(item)
             continue
         count += 1
+        if count == 1 and not found:
+            ahead.judge(None)
         turns.note(item)
         if snapshots.is_tied or ahead.obstacle:
             raise TypeError(f"the code that makes the items {ahead.obstacle or TIED}, {REFUSAL}")
-    ahead.check(only_files=True)
+    try:
+        ahead.check()
+    except RunError as error:
+        raise TypeError(f"{error}. The items are a lazy iterator, {REFUSAL}") from None
     return found + turns.values()
