@@ -7,6 +7,7 @@ import warnings
 import pytest
 
 from mpreg_lab import LocalCluster, parse_workflow
+from mpreg_lab.errors import RunError
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.output_codec import find
 from tests.promises.entrances import ENTRANCES
@@ -93,7 +94,10 @@ def test_a_watch_reports_on_the_entrances_that_have_it(watch, cluster, tmp_path,
             function = run_cell(code.replace("_N", number), FOLDER=str(tmp_path))[f"work{number}"]
             if watch == "ended seeds":
                 cluster.submit(run_cell("def seed(): random.seed(1)")["seed"]).result()
-            ENTRANCES[entrance](cluster, function, [0, 1] if watch in FOR_TWO_ITEMS else [0], {})
+            try:
+                ENTRANCES[entrance](cluster, function, [0, 1] if watch in FOR_TWO_ITEMS else [0], {})
+            except RunError as error:
+                sys.stdout.write(str(error))
         shown = "".join([*capsys.readouterr(), *[str(each.message) for each in caught]])
         if re.search(report.replace("_N", number), shown):
             reporting.add(entrance)

@@ -108,6 +108,8 @@ class ItemAdder:
         self.notes: set[str] = set()
         self.locks = ItemLocks(star=call.settings.star)
         self.generators = PassedGenerators()
+        for _ in range(2):  # All calls have the generators that their function is bound to.
+            self.generators.note((call.function,))
         self.finds_callees = True
         self._sets = SetOrders()
         self._callees: set[str] = set()

@@ -25,7 +25,7 @@ from mpreg_lab.workflow.steps.output_codec import find
 
 _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
-_TESTS = frozenset(("exists", "is_file", "isfile", "FileNotFoundError", "FileExistsError"))
+_TESTS = frozenset(("exists", "is_file", "isfile"))
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
 _OF_MAKING = {Effect.READ, Effect.REPLACED, Effect.REMOVED, Effect.MADE}
 """A download can be written under another name first."""

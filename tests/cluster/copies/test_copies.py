@@ -15,6 +15,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
+from mpreg_lab.errors import RunError
 from mpreg_lab.values.copies.differences import CopyWarning
 
 
@@ -84,10 +85,9 @@ class Market:
 
 
 @pytest.mark.parametrize("make", [np.random.default_rng, np.random.RandomState, random.Random])
-def test_steps_that_draw_the_same_random_numbers_cause_a_warning(cluster, make):
-    with pytest.warns(CopyWarning, match="same random numbers") as warned:
+def test_steps_that_draw_the_same_random_numbers_raise(cluster, make):
+    with warnings.catch_warnings(action="ignore"), pytest.raises(RunError, match="same random numbers"):
         list(cluster.map(Market(make(1)).day, range(4)))
-    assert len(warned) == 1
 
     with warnings.catch_warnings(record=True, action="always") as warned:
         assert list(cluster.map(Market(make(1)).name, [1, 2])) == ["day 1", "day 2"]

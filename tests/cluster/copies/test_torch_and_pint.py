@@ -12,6 +12,7 @@ import pytest
 
 from mpreg_lab import LocalCluster
 from mpreg_lab.engine.calling.seed_watch import SeedWatch
+from mpreg_lab.errors import RunError
 from mpreg_lab.values.comparing.fingerprint import fingerprint
 from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.copies.differences import CopyWarning
@@ -180,15 +181,13 @@ def test_autocast_does_not_keep_the_weights_of_an_earlier_step(torch):
         assert [torch.autocast("cpu")(cluster.submit)(doubled).result() for _ in range(3)] == [1, 2, 4]
 
 
-def test_draws_from_copies_of_a_generator_cause_a_warning(torch, cluster):
+def test_draws_from_copies_of_a_generator_raise(torch, cluster):
     def draw(generator):
         return torch.rand(1, generator=generator).item()
 
     generator = torch.Generator().manual_seed(1)
-    with pytest.warns(CopyWarning, match="same random numbers"):
-        drawn = list(cluster.map(draw, [generator] * 3))
-
-    assert drawn == [draw(generator)] * 3
+    with warnings.catch_warnings(action="ignore"), pytest.raises(RunError, match="same random numbers"):
+        list(cluster.map(draw, [generator] * 3))
 
 
 def test_a_quantity_keeps_its_registry(cluster):

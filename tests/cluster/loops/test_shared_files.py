@@ -1,4 +1,4 @@
-"""A map warns if its calls share a file that one of them changes."""
+"""A map raises if its calls share a file that one of them changes."""
 
 import asyncio
 import logging
@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from mpreg_lab import LocalCluster, parallel_map
+from mpreg_lab.errors import RunError
 
 
 def save(path, text):
@@ -127,23 +128,20 @@ def said(loop):
 @pytest.mark.parametrize(
     "function", [through_scratch, through_copy, through_program, counting, seeking, seeking_in_helper, awaiting]
 )
-def test_one_warning_names_the_shared_file(cluster, function):
-    (warning,) = said(lambda: parallel_map(function, range(4)))
-
-    assert "'scratch.txt'" in warning
-    assert function.__name__ in warning
+def test_the_error_names_the_shared_file(cluster, function):
+    with pytest.raises(RunError, match=f"{function.__name__}.*'scratch.txt'"):
+        parallel_map(function, range(4))
 
 
 def test_each_of_many_brief_calls_is_watched(cluster):
-    (warning,) = said(lambda: list(cluster.map(only_last_writes, range(200))))
+    with pytest.raises(RunError, match=r"'scratch\.txt'"):
+        list(cluster.map(only_last_writes, range(200)))
 
-    assert "'scratch.txt'" in warning
 
-
-def test_cached_calls_get_the_warning_too(cluster):
-    (warning,) = said(lambda: parallel_map(through_scratch, range(4), cache=True))
-
-    assert "'scratch.txt'" in warning
+def test_cached_calls_raise_too(cluster):
+    for _ in range(2):
+        with pytest.raises(RunError, match=r"'scratch\.txt'"):
+            parallel_map(through_scratch, range(4), cache=True)
 
 
 @pytest.mark.parametrize(
