@@ -19,6 +19,7 @@ from mpreg_lab.cells.workflows.notation import Draft, Script, parse
 from mpreg_lab.cells.workflows.rewriting import Options
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.earlier_cells import observed_seeds
+from mpreg_lab.engine.items.fan_outs import FanOutReader
 from mpreg_lab.workflow.review import NO_LINKS, WARNS, with_review
 from mpreg_lab.workflow.steps.names import normal_name
 
@@ -52,7 +53,8 @@ def parse_workflow(text: str, namespace: Mapping[str, object]) -> Script:
     splitter = Splitter(draft, variables, _NODES, needs_options=True) if any(_options_in_loops(draft)) else None
     for message in draft.doubts if splitter is None else splitter.doubts:
         warnings.warn(message, stacklevel=2)
-    script = draft.build(evaluate, prepare=None if splitter is None else partial(splitter.prepare, keep="all"))
+    prepare = None if splitter is None else partial(splitter.prepare, keep="all")
+    script = draft.build(evaluate, prepare=prepare, new_reader=FanOutReader)
     lines = watched_lines(draft, script, variables)
     if splitter is not None:
         script, lines = splitter.finish(script, lines).build()

@@ -9,6 +9,7 @@ import subprocess
 import sys
 import threading
 import warnings
+from contextlib import suppress
 
 import joblib
 import numpy as np
@@ -126,6 +127,12 @@ def seeded(item):
 MARKET = Market(random.Random(1))
 
 
+def until_refused(results):
+    """Use the results of a loop, which raises at the second call that reports a draw."""
+    with suppress(RunError):
+        list(results)
+
+
 def warnings_of(work):
     """Return the warnings about random numbers that Python shows with its default filter."""
     with warnings.catch_warnings(record=True, action="default") as warned:
@@ -137,7 +144,7 @@ def test_each_loop_that_draws_from_a_generator_inside_a_variable_gets_one_warnin
     names = run_cell(GENERATORS)
     variables = {"in_object": "model", "in_list": "sources", "in_class": "source", "in_default": "defaults"}
     for name, variable in (variables | {"in_module": "MARKET", "one_item": "model"}).items():
-        texts = warnings_of(lambda name=name: [list(processes.map(names[name], range(400))) for _ in range(2)])
+        texts = warnings_of(lambda name=name: [until_refused(processes.map(names[name], range(400))) for _ in range(2)])
 
         assert [name in text and variable in text for text in texts] == [True, True], name
 
@@ -145,7 +152,7 @@ def test_each_loop_that_draws_from_a_generator_inside_a_variable_gets_one_warnin
 def test_each_loop_that_draws_from_a_global_generator_gets_one_warning(processes):
     names = run_cell("import random\ncoin = random.Random(1)\ndef toss(_): return coin.random()")
 
-    texts = warnings_of(lambda: [list(processes.map(names["toss"], range(50))) for _ in range(3)])
+    texts = warnings_of(lambda: [until_refused(processes.map(names["toss"], range(50))) for _ in range(3)])
 
     assert ["'coin'" in text for text in texts] == [True] * 3
 
@@ -158,7 +165,7 @@ def spawns(_): return np.random.default_rng(root.spawn(1)[0]).random()
 def reads(item): return np.random.default_rng([root.entropy, item]).random()
 """)
 
-    texts = warnings_of(lambda: [list(processes.map(names["spawns"], range(50))) for _ in range(2)])
+    texts = warnings_of(lambda: [until_refused(processes.map(names["spawns"], range(50))) for _ in range(2)])
 
     assert ["'root'" in text for text in texts] == [True] * 2
     assert warnings_of(lambda: list(processes.map(names["reads"], range(50)))) == []
@@ -187,7 +194,7 @@ def test_draws_from_a_generator_that_each_node_seeds_on_import_get_a_warning(lib
         return importlib.import_module(name)
 
     def loop(function, **options):
-        return warnings_of(lambda: list(cluster.options(**options).map(function, range(20))))
+        return warnings_of(lambda: until_refused(cluster.options(**options).map(function, range(20))))
 
     with LocalCluster(1, processes=True, slots=1) as cluster:
         unseeded = load("unseeded_", "library.seed(os.getpid())\nif __name__ == '__main__': library.seed(0)")

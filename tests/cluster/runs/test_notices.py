@@ -132,7 +132,7 @@ async def awaited(x):
 
 def outer(x):
     mpreg_lab.parallel_map(odd, range(2))
-    mpreg_lab.parallel_map(use, [random.Random(1)] * 2)
+    mpreg_lab.parallel_map(use, [random.Random(1), random.Random(1)])
     mpreg_lab.parallel_map(awaited, range(2), seed=1)
 """
 

@@ -9,6 +9,7 @@ import pytest
 from IPython.core.interactiveshell import _modified_open
 
 from mpreg_lab import LocalCluster
+from mpreg_lab.errors import RunError
 
 pytestmark = pytest.mark.slow
 
@@ -161,7 +162,8 @@ def test_each_loop_warns_once_of_a_global_generator_behind_a_lambda(node):
         for loops in (1, 2, 3):
             if loops == 3:
                 warnings.simplefilter("default")  # Python then forgets which warnings it has shown.
-            list(node.map(work, range(COUNT)))
+            with pytest.raises(RunError, match="'dice'"):
+                list(node.map(work, range(COUNT)))
             assert sum("'dice'" in str(each.message) for each in caught) == loops
 
 
