@@ -19,6 +19,7 @@ from mpreg_lab.values.comparing.parts import Parts, global_names
 from mpreg_lab.values.comparing.shallow import only_code
 from mpreg_lab.values.comparing.sharing import (
     UNSEARCHED,
+    Search,
     all_changing_parts,
     can_be_in_cells,
     figure_of,
@@ -358,14 +359,17 @@ class Links:
         if self._values[name] is old:
             return
         is_inside = any(changed.is_inside or changed.may_be_inside for changed in changes if changed.slot == name)
-        apart = []
+        apart: dict[str, bool] = {}
         for other, value in self._others_of_notebook(deleted):
-            found = shared_parts(value, places, with_cells=can_be_in_cells(places))
-            if not self._keep_parts(name, [places[id(part)] for part, _ in found], is_inside=is_inside):
-                apart.append(other)
-        if not apart and is_inside and id(UNSEARCHED) in places:
-            apart = self._sharing_with(old, deleted)
-        for other in apart:
+            search = Search(value, places, with_cells=can_be_in_cells(places))
+            found = {id(part): places[id(part)] for part, _ in search.shared()}
+            if not self._keep_parts(name, list(found.values()), is_inside=is_inside):
+                apart[other] = True
+            elif search.is_cut and len(places) > 1 and all_changing_parts(value, found).intersection(places):
+                apart[other] = is_inside
+        if not apart and id(UNSEARCHED) in places:
+            apart = dict.fromkeys(self._sharing_with(old, deleted), is_inside)
+        for other, misses_change in apart.items():
             self._note(
                 step,
                 name,
@@ -373,7 +377,7 @@ class Links:
                 f"{subject_for(self._observed.statements_of(step))} has changed a copy of {name!r}, and the "
                 f"copy replaces the original. In Python, {other!r} shares objects with the original, and "
                 "would change too. Run the line in a plain cell",
-                misses_change=True,
+                misses_change=misses_change,
             )
 
     def _keep_parts(self, name: str, places: list[tuple[Any, Path | None]], *, is_inside: bool) -> bool:

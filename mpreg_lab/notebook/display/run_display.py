@@ -831,7 +831,9 @@ def watch(
         run.at_end(undo_if_refused)
     cell_names(notebook.names).update()
     show_alerts()
-    if run.done and (error := run.exception) and not cell_names(notebook.names).is_resumed(run):
+    error = run.exception if run.done else None
+    is_told = detach and error is run._verdict  # Whether a detached cell raises must not depend on its speed.
+    if error and not is_told and not cell_names(notebook.names).is_resumed(run):
         if not notebook.silent and (run.record.failed or run.status is RunStatus.CANCELLED):
             show_end(run, live)
         if loops.earlier is not None and (earlier := loops.earlier.exception):

@@ -415,27 +415,27 @@ class CellNames:
         if run is not None and run.record.table.cache:
             self._cached[execution] = source
 
+    def _finished_values(self, run: Run, rest: Rest, variables: dict[str, Any]) -> FinalValues:
+        """Return the values of the lines that need not run again."""
+        cell = self._cells[run]
+        is_doubted = bool(run._withdrawn) or (cell.resumption is not None and cell.resumption.damage is not None)
+        # A line that has changed a copy runs again, and its change must then reach all that shares the object.
+        observed = observed_in(run, cell.outcome, variables) if cell.assigns or is_doubted else None
+        so_far = cell.outcome.with_versions(rest.versions) if is_doubted else cell.outcome
+        source = _Source(replace(cell, outcome=so_far), run, {}, None, set())
+        return so_far.variables(partial(_kept_result, run, cell.outcome, rest), self._linker(source, observed, rest))
+
     def assign_finished(self, run: Run, rest: Rest, variables: dict[str, Any]) -> None:
         """Assign the variables of the lines that have succeeded, so that the rest of their cell can follow."""
         cell = self._cells[run]
         outcome = cell.outcome
         for notice in run._take_notices():
             terminal.highlight(notice.text)
-
-        def result_of(step: str) -> Any:
-            if outcome.uses.group_of(step) in rest.groups:
-                raise KeyError(step)
-            return run._stored(step)
-
         if outcome.generators is not None and outcome.uses.group_of(outcome.generators.step) not in rest.groups:
-            outcome.finish(result_of)
-        # A line that has changed a copy runs again, and its change must then reach all that shares the object.
-        observed = observed_in(run, outcome, variables) if cell.assigns or run._withdrawn else None
-        if observed is not None and cell.assigns:
+            outcome.finish(run._stored)
+        if cell.assigns and (observed := observed_in(run, outcome, variables)) is not None:
             _follow_seeds(observed, outcome, min(rest.lines))
-        so_far = outcome.with_versions(rest.versions) if run._withdrawn else outcome
-        source = _Source(replace(cell, outcome=so_far), run, {}, None, set())
-        final = so_far.variables(result_of, self._linker(source, observed))[0]
+        final = self._finished_values(run, rest, variables).values
         attach_functions(final, outcome.uses, variables)
         for name, step in rest.versions.items():
             if not name.isidentifier():
@@ -498,9 +498,14 @@ class CellNames:
         final = self._final_values(source, observed, cell.outcome.results.keys() - remote, causes)
         return _Prepared(final, remote, causes)
 
-    def _doubts_of_values(self, run: Run) -> list[Doubt]:
+    def _doubts_of_values(self, run: Run, rest: Rest | None) -> list[Doubt]:
         """Prepare the variables of a cell that waits, and return the doubts about those that are only copies."""
         source = next((each for each in self._running if each.run is run), None)
+        if source is not None and rest is not None:
+            variables = source.cell.own_variables or self._variables
+            apart = self._finished_values(run, rest, variables).apart
+            doubts = [each.doubt(source.cell.outcome.uses) for each in apart if each.line not in rest.lines]
+            return [each for each in doubts if each.groups]
         if source is None or not source.cell.assigns or run.status is not RunStatus.DONE:
             return []
         cell = source.cell
@@ -510,7 +515,7 @@ class CellNames:
         cell.prepared = None if doubts else prepared
         return doubts
 
-    def _linker(self, source: _Source, observed: Observed | None) -> Linker:
+    def _linker(self, source: _Source, observed: Observed | None, rest: Rest | None = None) -> Linker:
         run, outcome = source.run, source.cell.outcome
 
         def link(values: dict[str, Any], deleted: list[str]) -> list[Apart]:
@@ -524,6 +529,8 @@ class CellNames:
                 earlier[value.step] = value.run, value.step
 
             def result_of(step: str) -> Any:
+                if rest is not None and outcome.uses.group_of(step) in rest.groups:
+                    raise KeyError(step)
                 return kept_result(*earlier.get(step, (run, step)))
 
             return Links(observed, values, final_steps(outcome), cache(result_of)).repair(deleted)
@@ -798,6 +805,12 @@ class CellNames:
         if variable := variable_of(source.run, self._variables):
             return f"write {item_of(variable, name)}, or {remedy}"
         return f"{remedy}, or add -o run and write {item_of('run', name)}"
+
+
+def _kept_result(run: Run, outcome: Outcome, rest: Rest, step: str) -> Any:
+    if outcome.uses.group_of(step) in rest.groups:
+        raise KeyError(step)
+    return run._stored(step)
 
 
 def _follow_seeds(observed: Observed, outcome: Outcome, failed_line: int | None) -> None:

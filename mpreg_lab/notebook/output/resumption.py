@@ -123,7 +123,7 @@ class Resumption:
         self.rest: Rest | None = None
         self.damage: Damage | None = None
         self.error: RunError | None = None
-        self.doubts_of_values: Callable[[Run], Sequence[Doubt]] = lambda _: ()
+        self.doubts_of_values: Callable[[Run, Rest | None], Sequence[Doubt]] = lambda _run, _rest: ()
         self.shown = ""
 
     def doubted_lines(self) -> set[int]:
@@ -154,16 +154,25 @@ class Resumption:
             self._is_decided = True
             if run._review is not None:
                 run._review.leave_to_cell()
-            self._judge(run, ())
-            if self.rest is None and self.error is None and (doubts := self.doubts_of_values(run)):
-                self._judge(run, doubts)
+            known: list[Doubt] = []
+            self._judge(run, known)
+            # The lines that run again need the originals in all values that are kept.
+            while found := [each for each in self._doubts_of_kept_values(run) if each not in known]:
+                known += found
+                self._judge(run, known)
+            self._apply(run)
         return self.rest
 
     def _judge(self, run: Run, known: Sequence[Doubt]) -> None:
-        uses = self._uses
-        damage = self.damage = find_damage(self._outcome, self._variables, run, known=known, with_notebook=True)
-        if (progress := self._progress_of(run)) is not None:
-            self.rest = rest_of(uses, progress)
+        self.damage = find_damage(self._outcome, self._variables, run, known=known, with_notebook=True)
+        progress = self._progress_of(run)
+        self.rest = None if progress is None else rest_of(self._uses, progress)
+
+    def _doubts_of_kept_values(self, run: Run) -> Sequence[Doubt]:
+        return () if self.damage is not None and self.rest is None else self.doubts_of_values(run, self.rest)
+
+    def _apply(self, run: Run) -> None:
+        uses, damage = self._uses, self.damage
         if damage is not None and self.rest is None:
             self.error = refuse(run, uses, damage, "The notebook cannot repeat the lines")
         elif damage is not None and self.rest is not None:

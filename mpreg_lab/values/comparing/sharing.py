@@ -138,13 +138,7 @@ def shared_parts(
     value: Any, addresses: Collection[int], *, with_cells: bool = False
 ) -> Iterator[tuple[Any, Path | None]]:
     """Yield each occurrence of one of some objects in a value, with its path, unless it is inside another one."""
-    if (
-        _is_list_of_data(value)
-        and id(value) not in addresses
-        and not any(map(addresses.__contains__, addresses_of(tuple(value))))
-    ):
-        return iter(())
-    return ((part, path) for part, path in Search(value, addresses, with_cells=with_cells) if id(part) in addresses)
+    return Search(value, addresses, with_cells=with_cells).shared()
 
 
 def share_objects(first: Any, second: Any) -> bool:
@@ -218,6 +212,14 @@ class Search:
         self._closed = closed
         self._with_cells = with_cells
         self.is_cut = False
+
+    def shared(self) -> Iterator[tuple[Any, Path | None]]:
+        """Yield only the occurrences of the objects that it does not enter."""
+        value, addresses = self._value, self._closed
+        is_flat = _is_list_of_data(value) and id(value) not in addresses
+        if is_flat and not any(map(addresses.__contains__, addresses_of(tuple(value)))):
+            return iter(())
+        return ((part, path) for part, path in self if id(part) in addresses)
 
     def __iter__(self) -> Iterator[tuple[Any, Path | None]]:
         todo: deque[tuple[Any, Path | None]] = deque([(self._value, ())])

@@ -184,6 +184,12 @@ def test_a_result_holds_the_object_of_the_notebook_where_no_copy_can_be_replaced
     assert with_and_without_magic(notebook, SET_UP, "got = gadgets.wrap(rows)", look) == [[7, 1], [7, 1]]
 
 
+def test_a_line_that_runs_again_changes_the_originals_in_an_earlier_result(notebook):
+    cell = "held = gadgets.wrap(rows)\nsize = gadgets.fill(next(iter(held)).value)"
+
+    assert with_and_without_magic(notebook, SET_UP, cell, "size, rows") == [(2, [7, 1])] * 2
+
+
 @pytest.mark.parametrize(
     "cell",
     [
