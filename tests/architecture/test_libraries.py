@@ -68,7 +68,6 @@ MAY_NAME = {
     *("values.comparing.differing_parts", "values.comparing.lasting", "engine.calling.copied_generators"),
     "cluster.empty_copies",
     "values.inspection.dropped_attributes",  # below the adapters; it recognizes the tables that extend those of pandas
-    "cluster.node_process",  # It takes back the handler of interrupts from polars.
     "cluster.preloading",  # It has the libraries that are safe to fork.
     "inline_figures",  # below the adapters; it finds the functions that IPython has for the class of figures
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib

@@ -16,6 +16,8 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from mpreg_lab.libraries import conventions
+
 from .objects import definition_of
 from .scopes import Definition
 from .set_search import DEEPEST, FoundSet
@@ -35,6 +37,8 @@ _NO_POSITIONS = (
     *("sorted", "remove", "discard", "subgraph", "difference"),
 )
 """These see the order of a set, but their results have no position for each member."""
+_LIST_MEMBERS = ("list", "tuple", "zip", "enumerate", "map", "filter", "iter", "join", "extend", "fromiter", "writerow")
+_KEEP_ORDER = ("dict", "fromkeys", "Counter", "defaultdict", "repr", "str", "format")
 _SHOW = ("print", "pprint", "display", "debug", "info", "warning", "error")
 _KEEP_POSITIONS = ("append", "appendleft", "extend", "insert", "write", "writerow")
 _APPLIES = ("apply", "map", "agg", "aggregate", "transform")
@@ -57,6 +61,8 @@ class OrderedUse(NamedTuple):
         has_positions: Whether the code makes a sequence, which other code can pair with the members of the set.
         function: The name of the function that has it. Empty: it is in the statements.
         is_only_shown: Whether that sequence is only printed, or joined into a text that has the members themselves.
+        reaches_result: Whether a value can depend on the order, also by the order of a dict or by a tie.
+        is_only_passed: Whether it is an argument of a function that need not iterate over it.
     """
 
     node: ast.expr
@@ -64,11 +70,18 @@ class OrderedUse(NamedTuple):
     has_positions: bool
     function: str
     is_only_shown: bool = False
+    reaches_result: bool = True
+    is_only_passed: bool = False
 
     @property
     def can_mispair(self) -> bool:
         """Whether another order can give results to the wrong members."""
         return self.has_positions and not self.is_only_shown
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether the code visibly makes a sequence of the members for a result."""
+        return self.has_positions and self.reaches_result and not self.is_only_passed
 
 
 class SetFlow:
@@ -83,7 +96,7 @@ class SetFlow:
 
     def __init__(
         self,
-        work: Iterable[ast.AST],
+        work: Collection[ast.AST],
         namespace: Mapping[str, Any],
         *,
         inherits: bool = False,
@@ -101,6 +114,11 @@ class SetFlow:
         self._locals: dict[Definition, set[str]] = {}
         self._uses: list[OrderedUse] = []
         self._is_outdated = True
+        for part in work:
+            for node in part.body if isinstance(part, ast.ClassDef) else [part]:
+                if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef):
+                    self._add_definition(node)
+                    self._definitions[getattr(part, "name", "") if node.name == "__init__" else node.name].append(node)
 
     def add_variable(self, name: str, found: Iterable[FoundSet]) -> None:
         """Note the sets in a global variable, or in an attribute such as `config.WORDS`."""
@@ -113,7 +131,7 @@ class SetFlow:
     def add_argument(self, function: FunctionType, name: str, found: Iterable[FoundSet]) -> None:
         """Note the sets that a parameter of a function receives."""
         for part, depth in found:
-            self._note(_PART if part else _definition(function), part or name, [(name, depth)])
+            self._note(_PART if part else definition_of_function(function), part or name, [(name, depth)])
 
     def add_functions(self, functions: Iterable[FunctionType]) -> None:
         """Follow the sets into functions of the user."""
@@ -130,17 +148,23 @@ class SetFlow:
             self._uses = []
             records = {name_of(node.func) for node in self._nodes if isinstance(node, ast.Call) and self._fields(node)}
             counters = self._aliases_of(len)
-            shown = set(_only_shown(self._nodes, {*_SHOW, *counters, *self._aliases_of(print)} - {*self._definitions}))
+            printers = {*_SHOW, *counters, *self._aliases_of(print)} - {*self._definitions}
+            shown = set(_only_shown(self._nodes, printers))
+            printed, decisive = set(_only_printed(self._nodes, printers)), set(_without_sequence(self._nodes))
+            calls = [node for node in self._nodes if isinstance(node, ast.Call)]
+            passed = {each for call in calls if name_of(call.func) not in _LIST_MEMBERS for each in call.args}
             followed = {*self._definitions, *records, *counters}
             for node, has_positions in ordered_expressions(self._nodes, followed):
                 if origins := frozenset(origin for origin, depth in self.sets_of(node) if depth == 0):
                     function = getattr(self._owners[node], "name", "<lambda>") if node in self._owners else ""
-                    self._uses.append(OrderedUse(node, origins, has_positions, function, node in shown))
+                    counts = (has_positions or node in decisive) and node not in printed
+                    facts = node in shown, counts, node in passed
+                    self._uses.append(OrderedUse(node, origins, has_positions, function, *facts))
         return self._uses
 
     def returned_by(self, function: FunctionType) -> set[Origin]:
         """Return the sets in the results of a function. Call `uses` first."""
-        definition = _definition(function)
+        definition = definition_of_function(function)
         return {origin for origin, _ in self._sets[definition, _RESULT]} if definition else set()
 
     def _aliases_of(self, builtin: Callable[..., Any]) -> set[str]:
@@ -160,19 +184,22 @@ class SetFlow:
 
     def _add_function(self, function: FunctionType) -> None:
         self._functions.add(function)
-        definition = _definition(function)
+        definition = definition_of_function(function)
         if definition is None:
             return
         self._is_outdated = True
         if definition not in self._locals:
-            nodes = list(ast.walk(definition))
-            self._nodes += nodes
-            self._owners |= dict.fromkeys(nodes, definition)
-            self._locals[definition] = _local_names(nodes)
+            self._nodes += self._add_definition(definition)
         owner, _, name = function.__qualname__.rpartition(".")
         aliases = [alias for alias, value in list(self._namespace.items()) if value is function]
         for each in {owner.rpartition(".")[2] if name == "__init__" else name, *aliases}:
             self._definitions[each].append(definition)
+
+    def _add_definition(self, definition: Definition) -> list[ast.AST]:
+        nodes = list(ast.walk(definition))
+        self._owners |= dict.fromkeys(nodes, definition)
+        self._locals[definition] = local_names(nodes)
+        return nodes
 
     def _scope(self, node: ast.AST, name: str) -> Definition | None:
         owner = self._owners.get(node)
@@ -206,7 +233,7 @@ class SetFlow:
         for field, argument in zip(self._fields(call), call.args, strict=False):
             self._note(_PART, field, self.sets_of(argument))
         for definition in self._definitions.get(name, ()):
-            for parameter, argument in zip(_parameters(definition), call.args, strict=False):
+            for parameter, argument in zip(parameters_of(definition), call.args, strict=False):
                 self._note(definition, parameter, self.sets_of(argument))
         if (
             isinstance(call.func, ast.Attribute)
@@ -218,7 +245,7 @@ class SetFlow:
             function, *others = call.args
             items = _shifted(self._union([getattr(call.func, "value", None), *others]), -1)
             for definition in self._applied(function):
-                for parameter in _parameters(definition)[:1]:
+                for parameter in parameters_of(definition)[:1]:
                     scope = definition if definition in self._locals else self._owners.get(definition)
                     self._note(scope, parameter, items)
 
@@ -381,6 +408,47 @@ def _only_shown(nodes: Iterable[ast.AST], printers: Collection[str]) -> Iterator
                 yield from _sources_of_members(value)
 
 
+def _only_printed(nodes: Iterable[ast.AST], printers: Collection[str]) -> Iterator[ast.AST]:
+    """Yield the expressions that only become a message."""
+    for node in nodes:
+        if isinstance(node, ast.Raise | ast.Call) and (isinstance(node, ast.Raise) or name_of(node.func) in printers):
+            yield from ast.walk(node)
+
+
+def _without_sequence(nodes: Iterable[ast.AST]) -> Iterator[ast.AST]:
+    """Yield the expressions whose order decides a tie, or becomes that of a dict or a text."""
+    for node in nodes:
+        match node:
+            case ast.DictComp(generators=levels):
+                yield from (level.iter for level in levels)
+            case ast.FormattedValue(value) | ast.Call(ast.Attribute(value, "pop")):
+                yield value
+            case ast.Call(function, arguments, keywords):
+                if name_of(function) in _KEEP_ORDER or any(keyword.arg == "key" for keyword in keywords):
+                    yield from (part for argument in arguments for part in ast.walk(argument))
+            case ast.For() if any(_sees_order(inner, node) for each in node.body for inner in ast.walk(each)):
+                yield node.iter
+
+
+def _sees_order(node: ast.AST, loop: ast.For) -> bool:
+    """Whether a part of a loop does more than count, test, or fill a set."""
+    match node:
+        case ast.Break() | ast.Subscript(ctx=ast.Store()) | ast.Call(ast.Attribute(attr="setdefault")):
+            return True
+        case ast.Return(value):
+            return not isinstance(value, ast.Constant | None)
+        case ast.If(_, body):  # As in the search for a maximum.
+            assigned = [each.value for each in body if isinstance(each, ast.Assign)]
+            return not all(isinstance(value, ast.Constant) for value in assigned)
+        case ast.AugAssign(op=ast.Add(), value=value):
+            members = {each.id for each in ast.walk(loop.target) if isinstance(each, ast.Name)}
+            return _has_text_of(value, members)
+        case ast.Expr(ast.Call(function)):
+            name = name_of(function)
+            return name not in (*_SHOW, *_KEEP_POSITIONS, "sleep") and not conventions.changes_container(name)
+    return False
+
+
 def _sources_of_members(sequence: ast.expr) -> Iterator[ast.expr]:
     """Yield an expression, and those whose members it lists. `row[name] for name in names` lists other values."""
     yield sequence
@@ -433,7 +501,7 @@ def _without_positions(function: ast.FunctionDef) -> Iterator[ast.AST]:
                 harmless.update(_consumed_by(node))
             case ast.While(ast.Name(name) | ast.Call(ast.Name("len"), [ast.Name(name)]), body):
                 yield from (call for statement in body for call in _calls_on(name, statement, _KEEP_POSITIONS))
-    own = _local_names(ast.walk(function))
+    own = local_names(ast.walk(function))
     reads = [each for each in ast.walk(function) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Load)]
     for name, nodes in makers.items():
         sorts = [each for each in function.body if isinstance(each, ast.Expr) and _is_plain_sort(each.value, name)]
@@ -535,16 +603,19 @@ def name_of(function: ast.expr) -> str:
     return str(getattr(function, "attr", None) or getattr(function, "id", "")).rpartition(".")[2]
 
 
-def _definition(function: FunctionType) -> Definition | None:
+def definition_of_function(function: FunctionType) -> Definition | None:
+    """Return the source of a function. None: it is not available."""
     return definition_of(function.__code__, function.__code__.co_filename)
 
 
-def _parameters(definition: Definition) -> list[str]:
+def parameters_of(definition: Definition) -> list[str]:
+    """Return the parameters that the positional arguments of a call fill."""
     names = [each.arg for each in (*definition.args.posonlyargs, *definition.args.args)]
     return [name for name in names if name not in ("self", "cls")]
 
 
-def _local_names(nodes: Iterable[ast.AST]) -> set[str]:
+def local_names(nodes: Iterable[ast.AST]) -> set[str]:
+    """Return the variables of a function, given all its nodes."""
     names: set[str] = set()
     of_module: set[str] = set()
     for node in nodes:
@@ -560,11 +631,10 @@ def _shifted(sets: Sets, by: int) -> Sets:
     return frozenset((origin, depth + by) for origin, depth in sets if depth + by >= 0)
 
 
-def warning_of(use: OrderedUse, subject: str = "") -> str:
-    """Return the warning for a use on a node. `subject` is its place, unless a function has it."""
+def warning_of(use: OrderedUse) -> str:
+    """Return the warning for a use in the function of a loop or a future."""
     text = ast.unparse(use.node)
-    subject = f"{use.function}()" if use.function else subject
     return (
-        f"{subject} uses the order of the set {text!r}. Each copy of a set has its own order, so results can be "
+        f"{use.function}() uses the order of the set {text!r}. Each copy of a set has its own order, so results can be "
         f"paired with the wrong members. Use sorted({text}) wherever the order matters"
     )

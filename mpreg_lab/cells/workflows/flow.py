@@ -16,6 +16,7 @@ from typing import Any, NamedTuple
 from mpreg_lab.cells.reading.effects import Effects, Reader
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, changes_with, has, reach, union
+from mpreg_lab.cells.reading.process_uses import ProcessUse
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.remarks import Advice, Note
@@ -164,6 +165,7 @@ class Rules:
         refused: The lines that would be among these if no line had options. Their steps cannot be sent.
         stated: The options `after` of the cell.
         is_placed: See `Source`.
+        of_process: Why lines need the notebook's process, as far as the translation has found that out.
         never_early: The lines that must not have `changed_early`, because a block would get these variables.
         unmovable: Why the calls in the arguments of some lines cannot wait on a node, by these lines.
         on_threads, are_independent: See `Source`.
@@ -182,6 +184,7 @@ class Rules:
     never_early: set[int] = field(default_factory=set)
     needs: dict[int, Need] = field(default_factory=dict)
     refused: set[int] = field(default_factory=set)
+    of_process: dict[int, ProcessUse] = field(default_factory=dict)
     unmovable: dict[int, str] = field(default_factory=dict)
     on_threads: bool = False
     are_independent: bool = False
@@ -327,6 +330,7 @@ class Flow:
         sent = self._sent_names(statement)
         self._check_place(statement, sent)
         self._check_values(statement, sent)
+        self._check_process(statement)
         self._check_unread(statement)
         if reason := self.rules.unmovable.get(statement.node.lineno):
             self._run_here(statement, reason, is_alone=True)
@@ -542,6 +546,17 @@ class Flow:
         if any(each.options for each in self._written[: statement.position + 1]):
             return False
         return not any(self.calls_registered(each) or self.calls_async(each) for each in (*self.steps, statement))
+
+    def _check_process(self, statement: Statement) -> None:
+        """Keep a statement in the notebook if a node would give it another result."""
+        if (need := self.rules.of_process.get(statement.node.lineno)) is None:
+            return
+        if self.can_run_here(statement):
+            self._run_here(statement, need.reason, is_alone=True)
+        elif need.remedy:
+            self.obstacles.setdefault(statement, f"this line must be a step, but it {need.reason}. {need.remedy}")
+        else:
+            self.rules.refused.add(statement.node.lineno)
 
     def _check_unread(self, statement: Statement) -> None:
         """Run a statement in order if its effects are unknown. If it must be a step, its node watches for changes."""

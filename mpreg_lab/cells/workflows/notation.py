@@ -21,13 +21,14 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 import msgspec
 
+from mpreg_lab.cells.reading.process_uses import ProcessUse
 from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.cells.reading.trees import at, copied_tree, load
 from mpreg_lab.errors import InvalidStepError, NotationError, RunError, UnserialisableArgumentError
 from mpreg_lab.support.user_warnings import warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
-from mpreg_lab.values.copies.reducers import CopyWarning, is_generator_class
+from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.growth import step_after
@@ -279,6 +280,7 @@ def parse(
     assigns: bool = False,
     earlier: Collection[str] = (),
     unsendable: Callable[[object, bool], bool] | None = None,
+    process_needs: Callable[[Cell], dict[int, ProcessUse]] | None = None,
     stays: str = "",
     defers_annotations: bool = False,
     seeded: tuple[str, ...] | None = None,
@@ -299,6 +301,7 @@ def parse(
         assigns: Whether the variables of the cell are used after it, so that each change in place counts.
         earlier: The names in `namespace` that are from earlier workflow cells, so that no cluster finds them by name.
         unsendable: See `Rules`. Lines that use such a value run in the notebook.
+        process_needs: Returns why the lines of a translation must run in the notebook after all.
         stays: Why all statements must run in the notebook. Empty: they need not.
         defers_annotations, has_stages, may_be_cached, is_placed, needs_notebook: See `Source`.
         replacements, whole_lines, on_threads, are_independent: See `Source` too.
@@ -325,6 +328,7 @@ def parse(
             assigns=assigns,
             earlier=earlier,
             unsendable=unsendable,
+            process_needs=process_needs,
             stays=stays,
             ignores_options=ignores_options,
         )
@@ -552,12 +556,12 @@ class _Evaluation:
                 body.__doc__ = self._described
 
     def order_sets(self) -> None:
-        """Choose what the lines receive for sets, and warn of the orders that they can get wrong."""
+        """Choose what the lines receive for sets, and refuse one that would pair results with the wrong members."""
         variables: Any = self._evaluate(_ALL_VARIABLES, self._values)
         self._sets = SetOrders(self._cell.groups, self._cell.lines.values(), variables)
-        for text, line in self._sets.warnings.items():
-            self._outcome.doubts.append(text)
-            warn_at(text, CopyWarning, self._source.file_with_lines(), line, __name__, None)
+        for use in self._sets.of_copies:
+            if use.remedy:
+                raise self._source.error_at(self._sets.line_of(use), 0, None, f"this line {use.reason}. {use.remedy}")
 
     def _local(self, line: Line) -> dict[str, object]:
         members = {} if self._sets is None else self._sets.members_for(line)

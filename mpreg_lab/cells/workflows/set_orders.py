@@ -1,7 +1,7 @@
 """Keeps the results of a cell with their members of a set.
 
 A step that only iterates over a set of the notebook receives its members as a list, so that all lines and later cells
-have one order. If a step uses the order of a set in another way, or of a set that a step has made, the cell warns.
+have one order. A line that uses the order of a copy in another way cannot be a step.
 """
 
 from __future__ import annotations
@@ -10,19 +10,20 @@ import ast
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from types import BuiltinFunctionType, FunctionType
-from typing import Any
+from typing import Any, TypeVar
 
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import definition_of
-from mpreg_lab.cells.reading.scopes import free_names
+from mpreg_lab.cells.reading.process_uses import ProcessUse, ProcessUses, use_of_set
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names
 from mpreg_lab.cells.reading.set_flow import (
     OrderedUse,
     Origin,
     SetFlow,
+    definition_of_function,
     may_make_sets,
     name_of,
     ordered_expressions,
-    warning_of,
 )
 from mpreg_lab.cells.reading.set_search import MOST_PARTS, Reach, loses_order, sets_in
 from mpreg_lab.values.inspection.libraries import is_of_library
@@ -30,6 +31,7 @@ from mpreg_lab.values.inspection.libraries import is_of_library
 from .flow import Statement
 from .syntax import Line
 
+_Use = TypeVar("_Use", OrderedUse, ProcessUse)
 _ONLY_ITERATE = (
     *("zip", "enumerate", "list", "tuple", "iter", "map", "filter", "sum", "sorted", "min", "max", "any", "all"),
     *("len", "set", "frozenset", "join", "extend", "fromkeys", "fromiter", "writerow", "tqdm"),
@@ -48,7 +50,7 @@ class _Sources:
     """Where some statements can get sets from: their own code, their variables, and the functions among these."""
 
     def __init__(self, nodes: Sequence[ast.stmt], values: Mapping[str, Any]) -> None:
-        reach = Reach(values.values(), _names_in(nodes))
+        reach = Reach(values.values(), names_in_code(nodes))
         self._nodes = nodes
         self._found = [(name, sets_in([value], MOST_PARTS)) for name, value in (*values.items(), *reach.variables)]
         self.functions = reach.functions
@@ -68,33 +70,63 @@ class SetOrders:
 
     Args:
         groups: The statements for each value of `Line.group`.
-        variables: Those of the notebook, and the constants and definitions of the cell.
+        variables: Those of the notebook.
+        above: The statements that the notebook will run before the steps. Empty: `variables` has their values.
 
     Attributes:
-        warnings: One for each set whose order a step can get wrong, with the line of a statement that does.
+        functions: Those of the user that the steps reach.
+        uses: Where steps or their functions use the order of any set.
+        of_copies: Those of them in which the set can be a copy.
     """
 
     def __init__(
-        self, groups: Sequence[Sequence[Statement]], lines: Iterable[Line], variables: Mapping[str, Any]
+        self,
+        groups: Sequence[Sequence[Statement]],
+        lines: Iterable[Line],
+        variables: Mapping[str, Any],
+        above: Sequence[ast.stmt] = (),
     ) -> None:
         self._variables = variables
         self._statements = [statement for group in groups for statement in group]
+        self._above = above
+        self._in_notebook = [part for line in lines for part in _evaluated_here(line)]
         self._members: dict[int | None, dict[str, object]] = {}
-        self.warnings: dict[str, int] = {}
+        self.uses: list[OrderedUse] = []
+        self.of_copies: list[ProcessUse] = []
         read = {name for each in self._statements for name in (*each.inputs, *each.late)}
+        read |= {name.id for node in above for name in free_names(node)}
         values = {name: variables[name] for name in sorted(read & variables.keys())}
-        sources = _Sources([each.node for each in self._statements], values)
+        self._nodes = [*above, *(each.node for each in self._statements)]
+        sources = _Sources(self._nodes, values)
+        self.functions = sources.functions
         if not sources.has_sets:
             return
 
         self._methods = {function.__name__ for function in sources.functions}
         sets = {name: value for name, value in values.items() if type(value) in (set, frozenset) and loses_order(value)}
+        sets |= dict(_constant_sets(above))
         replaced = {node for number, group in enumerate(groups) for node in self._list_members(number, group, sets)}
-        self._warn(sources.flow(variables, replaced), list(lines))
+        self._find_uses(sources.flow(variables, replaced))
+
+    def in_steps(self, uses: Iterable[_Use]) -> list[_Use]:
+        """Leave out the uses that the notebook evaluates, such as the items of a fan-out."""
+        parts = self._in_notebook
+        own = {node for each in self._statements for node in ast.walk(each.node)} if parts else ()
+        return [use for use in uses if use.node not in own or not any(_contains(part, use.node) for part in parts)]
 
     def members_for(self, line: Line) -> dict[str, object]:
         """Return what a line has in the place of some variables."""
         return self._members.get(line.group, {})
+
+    def line_of(self, use: ProcessUse) -> int:
+        """Return the line of the first statement that leads to a use."""
+        for statement in self._statements:
+            values = [self._variables.get(name) for name in (*statement.inputs, *statement.late)]
+            functions = Reach(values, names_in_code([statement.node])).functions
+            trees = [statement.node, *filter(None, map(definition_of_function, functions))]
+            if any(node is use.node for tree in trees for node in ast.walk(tree)):
+                return statement.node.lineno
+        return self._statements[0].node.lineno
 
     def _list_members(self, number: int, group: Sequence[Statement], sets: Mapping[str, Any]) -> Iterator[ast.Name]:
         """Give a group the members of the sets over which it only iterates, and yield the uses of their names."""
@@ -111,40 +143,33 @@ class SetOrders:
             self._members.setdefault(number, {})[name] = members
             yield from (node for each in group for node in free_names(each.node) if node.id == name)
 
-    def _warn(self, flow: SetFlow, lines: Sequence[Line]) -> None:
-        uses = [use for use in flow.uses() if use.can_mispair]
+    def _find_uses(self, flow: SetFlow) -> None:
+        lines_above = {node for each in self._above if not _defines_code(each) for node in ast.walk(each)}
+        uses = [use for use in flow.uses() if use.reaches_result]
+        self.uses = self.in_steps(use for use in uses if use.node not in lines_above)
         repeats = Counter(ast.dump(use.node) for use in uses if not use.function and not isinstance(use.node, ast.Name))
         kept = self._kept(flow)
-        in_notebook = [part for line in lines for part in _evaluated_here(line)]
-        warned: set[Origin] = set()
-        for use in uses:
-            if not use.function and any(_contains(part, use.node) for part in in_notebook):
-                continue
+        texts = ProcessUses(self._nodes, self._variables, self.functions)
+        for use in self.uses:
             # Equal expressions such as `set(names)` have the same order in Python.
             is_repeated = not use.function and repeats[ast.dump(use.node)] > 1
-            origins = {each for each in use.origins if isinstance(each, str) or each in kept or is_repeated}
-            if origins - warned:
-                warned |= origins
-                line = self._line_of(use)
-                self.warnings.setdefault(warning_of(use, f"line {line}"), line)
-        # The copies on nodes often agree with each other, but not with the notebook.
-        for members in self._members.values():
-            for name in warned.intersection(members):
-                del members[str(name)]
+            is_sent = any(isinstance(each, str) for each in use.origins)
+            if is_sent or is_repeated or not kept.isdisjoint(use.origins) or self._is_from_stage(use):
+                # All copies of one set of numbers have the same order.
+                can_refuse = use.is_certain and (is_sent or texts.may_have_text(use.node))
+                self.of_copies.append(use_of_set(use, can_refuse=can_refuse))
 
-    def _line_of(self, use: OrderedUse) -> int:
-        """Return the line of a use, or that of the first statement which leads to its function."""
-        if not use.function:
-            return use.node.lineno
+    def _is_from_stage(self, use: OrderedUse) -> bool:
+        """Whether a loop uses a set that a function has made. The call can be a step of its own."""
         for statement in self._statements:
-            values = [self._variables.get(name) for name in (*statement.inputs, *statement.late)]
-            if any(each.__name__ == use.function for each in Reach(values, _names_in([statement.node])).functions):
-                return statement.node.lineno
-        return self._statements[0].node.lineno
+            if isinstance(statement.node, ast.For) and use.node in (nodes := set(ast.walk(statement.node))):
+                return not use.origins <= nodes
+        return False
 
     def _kept(self, flow: SetFlow) -> set[Origin]:
         """Return the sets that leave their statement. One that each iteration of a loop assigns anew does not."""
-        kept: set[Origin] = set()
+        names = [name for node in self._above for name in assigned_names(node)]
+        kept: set[Origin] = {origin for name in names for origin, _ in flow.sets_of(ast.Name(name))}
         for statement in self._statements:
             for name in statement.outputs:
                 is_read = any(name in each.inputs for each in self._statements if each is not statement)
@@ -229,8 +254,22 @@ class _Iteration:
         return self.is_all(name, [definition], function.__globals__)
 
 
-def _names_in(nodes: Iterable[ast.AST]) -> list[str]:
+def names_in_code(nodes: Iterable[ast.AST]) -> list[str]:
+    """Return the names of all variables and attributes in some code."""
     return [name_of(part) for node in nodes for part in ast.walk(node) if isinstance(part, ast.Name | ast.Attribute)]
+
+
+def _defines_code(statement: ast.stmt) -> bool:
+    is_lambda = isinstance(getattr(statement, "value", None), ast.Lambda)
+    return is_lambda or isinstance(statement, ast.FunctionDef | ast.AsyncFunctionDef | ast.ClassDef)
+
+
+def _constant_sets(statements: Iterable[ast.stmt]) -> Iterator[tuple[str, set[Any]]]:
+    """Yield the variables of lines such as `shops = {"north", "south"}`."""
+    for statement in statements:
+        match statement:
+            case ast.Assign([ast.Name(name)], ast.Set(items)) if all(isinstance(i, ast.Constant) for i in items):
+                yield name, ast.literal_eval(statement.value)
 
 
 def _own(function: ast.expr, variables: Mapping[str, Any]) -> FunctionType | None:
@@ -264,7 +303,7 @@ def _evaluated_here(line: Line) -> Iterator[ast.expr]:
         yield from (loop.iter for loop in line.statement.value.generators)
 
 
-def _contains(outer: ast.expr, inner: ast.expr) -> bool:
+def _contains(outer: ast.expr, inner: Any) -> bool:
     """Compare by position, because a line has copies of the nodes of its statement."""
     if not hasattr(outer, "lineno") or not hasattr(inner, "lineno"):
         return False

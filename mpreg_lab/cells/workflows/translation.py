@@ -17,6 +17,7 @@ from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import position_of
 from mpreg_lab.cells.reading.library_calls import Act
+from mpreg_lab.cells.reading.process_uses import ProcessUse
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import all_names, assignment, at, copied_tree, load
 from mpreg_lab.errors import NotationError
@@ -101,6 +102,7 @@ def translate(
     assigns: bool,
     earlier: Collection[str],
     unsendable: Callable[[object, bool], bool] | None = None,
+    process_needs: Callable[[Cell], dict[int, ProcessUse]] | None = None,
     stays: str = "",
     ignores_options: bool = False,
 ) -> Cell:
@@ -132,7 +134,9 @@ def translate(
     while True:
         before = len(rules.never_early), len(rules.unmovable)
         cell = _cell_of(source, namespace, flow_with_fan_outs(source, written, namespace, rules), earlier)
-        if (len(rules.never_early), len(rules.unmovable)) == before:
+        if process_needs is not None and not (needs := process_needs(cell)).keys() <= rules.of_process.keys():
+            rules.of_process |= needs
+        elif (len(rules.never_early), len(rules.unmovable)) == before:
             for statement, message in cell.flow.obstacles.items():
                 raise source.error(statement.node, message)
             return cell

@@ -1,4 +1,8 @@
-"""Warns if the function of a loop, a future or a step uses the order of a set of which it has a copy."""
+"""Warns if the function of a loop, a future or a step uses the order of a set of which it has a copy.
+
+It also warns of `hash` and `__subclasses__` on node processes. These entrances work on copies by definition, as joblib
+does, so they go on. The magics keep such work in the notebook.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +12,11 @@ from types import CodeType, FunctionType, MethodType
 from typing import Any
 
 from mpreg_lab.cells.reading.set_search import MOST_PARTS, FoundSet, Reach, sets_in
+from mpreg_lab.engine.calling.loop_batches import is_checked
 from mpreg_lab.support.user_warnings import warn_caller
 from mpreg_lab.types import ATOMS
 from mpreg_lab.values.copies.reducers import CopyWarning
+from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 from mpreg_lab.workflow.steps.wrappers import contents_of, layers_of, user_function
 
@@ -67,8 +73,9 @@ def _warnings(function: Any, entry: FunctionType, given: _Given, examples: list[
     )
     variables = [*reach.variables, *(("", layer) for layer in layers)] if is_apart else []
     found = [(name, sets) for name, value in variables if (sets := sets_in([value], MOST_PARTS))]
+    of_process = _of_process([entry, *reach.functions]) if is_apart and not is_checked(entry) else []
     if not given and not found and not reach.makes_sets:
-        return []
+        return of_process
     from mpreg_lab.cells.reading.set_flow import SetFlow, warning_of  # Few functions need it.
 
     flow = SetFlow((), entry.__globals__)
@@ -81,7 +88,18 @@ def _warnings(function: Any, entry: FunctionType, given: _Given, examples: list[
     uses = [use for use in flow.uses() if use.can_mispair]
     returned = flow.returned_by(entry) if is_apart else set()
     crossing = [use for use in uses if any(isinstance(each, str) or each in returned for each in use.origins)]
-    return list(dict.fromkeys(map(warning_of, crossing)))
+    return [*of_process, *dict.fromkeys(map(warning_of, crossing))]
+
+
+def _of_process(functions: list[FunctionType]) -> list[str]:
+    found = []
+    for function in dict.fromkeys(functions):
+        if not {"hash", "__subclasses__"}.isdisjoint(mentions(function.__code__).names):
+            from mpreg_lab.cells.reading.process_uses import ProcessUses  # Few functions need it.
+
+            uses = ProcessUses((), function.__globals__, [function]).of_calls()
+            found += [f"{function.__name__}() {use.reason}. {use.remedy}" for use in uses if use.remedy]
+    return list(dict.fromkeys(found))
 
 
 def _free_parameters(layers: list[Any], entry: FunctionType) -> dict[int | str, str]:

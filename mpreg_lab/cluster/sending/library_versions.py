@@ -51,11 +51,10 @@ _libraries: dict[str, _Library | None] = {}
 """The modules without a dot that this process has imported. None for those that were not installed separately."""
 
 
-class LibraryVersions:
-    """Compares the libraries of this process with those of its node processes. `check` must be used on their loop."""
+class _Installations:
+    """Notices the libraries that were installed after this process began."""
 
-    def __init__(self, launcher: Launcher) -> None:
-        self._launcher = launcher
+    def __init__(self) -> None:
         self._began_s = start_time_s() or runtime.time()
         self._folders: tuple[str, ...] = ()
         self._folder_times: tuple[float | None, ...] = ()
@@ -64,6 +63,56 @@ class LibraryVersions:
         """The imported libraries whose files are younger than this process."""
         self._checked: Hashable = None
         self._compared: Hashable = None
+        self._upgraded: list[str] = []
+
+    def upgraded(self) -> list[str]:
+        """Return the imported libraries of which a new process gets another version."""
+        if self._checked != self._state():
+            self._look()
+            self._upgraded = [name for name in self._installed if _other_version(name, imported_version(name))]
+        return self._upgraded
+
+    def _state(self) -> Hashable:
+        """Return what changes with each import, and with each installation."""
+        if runtime.monotonic() - self._folders_read_s >= _QUICKEST_INSTALLATION_S:
+            self._read_folders()
+        return state_of_imports(), self._folder_times
+
+    def _read_folders(self) -> None:
+        self._folders_read_s = runtime.monotonic()
+        self._folder_times = tuple(map(_changed_s, self._folders))
+
+    def _look(self) -> None:
+        imports = state_of_imports()
+        for name in [name for name in sys.modules.copy() if "." not in name and name not in _libraries]:
+            _libraries[name] = _library_named(name)
+        known = {name: library for name, library in _libraries.copy().items() if library is not None}
+        self._folders = tuple({_folder_of(library.file) for library in known.values()})
+        self._read_folders()
+        self._checked = imports, self._folder_times
+        times = {name: _changed_s(library.file) for name, library in known.items() if name in sys.modules}
+        installed = sorted(name for name, time_s in times.items() if time_s is None or time_s > self._began_s)
+        if installed or self._installed:
+            self._compared = None
+        self._installed = installed
+
+
+@functools.cache
+def _installations() -> _Installations:
+    return _Installations()
+
+
+def upgraded_libraries() -> list[str]:
+    """See `_Installations.upgraded`. The magics keep the work that uses these in the notebook."""
+    return _installations().upgraded()
+
+
+class LibraryVersions(_Installations):
+    """Compares the libraries of this process with those of its node processes. `check` must be used on their loop."""
+
+    def __init__(self, launcher: Launcher) -> None:
+        self._launcher = launcher
+        super().__init__()
         self._warned: set[str] = set()
 
     def is_current(self) -> bool:
@@ -86,37 +135,13 @@ class LibraryVersions:
                     await self._launcher.on_each({handle: self._ask(handle, of_nodes) for handle in awake})
         for name in self._installed:
             if text := await self._difference(name, of_nodes):
-                user_line().warn(f"{text}. Results may differ. To use one version everywhere, restart Python")
+                user_line().warn(f"{text}. To use one version everywhere, restart Python")
                 self._warned.add(name)
-
-    def _state(self) -> Hashable:
-        """Return what changes with each import, and with each installation."""
-        if runtime.monotonic() - self._folders_read_s >= _QUICKEST_INSTALLATION_S:
-            self._read_folders()
-        return state_of_imports(), self._folder_times
-
-    def _read_folders(self) -> None:
-        self._folders_read_s = runtime.monotonic()
-        self._folder_times = tuple(map(_changed_s, self._folders))
 
     def _occasion(self) -> Hashable:
         history = vars(sys.modules["__main__"]).get("In")
         nodes = tuple([(handle.spec.name, handle.member.generation) for handle in self._launcher.alive])
         return len(history) if type(history) is list else 0, nodes
-
-    def _look(self) -> None:
-        imports = state_of_imports()
-        for name in [name for name in sys.modules.copy() if "." not in name and name not in _libraries]:
-            _libraries[name] = _library_named(name)
-        known = {name: library for name, library in _libraries.copy().items() if library is not None}
-        self._folders = tuple({_folder_of(library.file) for library in known.values()})
-        self._read_folders()
-        self._checked = imports, self._folder_times
-        times = {name: _changed_s(library.file) for name, library in known.items() if name in sys.modules}
-        installed = sorted(name for name, time_s in times.items() if time_s is None or time_s > self._began_s)
-        if installed or self._installed:
-            self._compared = None
-        self._installed = installed
 
     async def _ask(self, handle: Handle, answers: list[dict[str, str]]) -> None:
         with suppress(MpregError):  # The node has ended.
@@ -138,12 +163,18 @@ class LibraryVersions:
             return f"this process has imported {name} {ours}, but a node has {name} {min(others)}"
         if all(name in versions for versions in of_nodes):
             return ""
-        installed = await asyncio.to_thread(version_of.__wrapped__, name)
-        if not installed or any(_is_same_version(ours, each) for each in installed.split()):
-            return ""
-        if await asyncio.to_thread(_stated_version, name, installed) == ours:
-            return ""
-        return f"this process has imported {name} {ours}, but nodes import the installed {name} {installed}"
+        installed = await asyncio.to_thread(_other_version, name, ours)
+        return (
+            installed and f"this process has imported {name} {ours}, but nodes import the installed {name} {installed}"
+        )
+
+
+def _other_version(name: str, ours: str) -> str:
+    """Return the installed version of a library. Empty: it is the imported one, or one of them is unknown."""
+    installed = version_of.__wrapped__(name) if ours else ""
+    if not installed or any(_is_same_version(ours, each) for each in installed.split()):
+        return ""
+    return "" if _stated_version(name, installed) == ours else installed
 
 
 @functools.cache

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import functools
 import inspect
-import os
 from collections.abc import Callable
 from types import CellType, FunctionType, MemberDescriptorType
 from typing import Any
@@ -17,7 +16,7 @@ from mpreg_lab.values.copies.differences import OWN_GENERATOR, note_generator
 from mpreg_lab.values.copies.reducers import is_generator_class, library_generators
 from mpreg_lab.values.inspection.annotations import annotations_of
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import is_always_code, is_library
+from mpreg_lab.values.inspection.libraries import is_always_code
 from mpreg_lab.values.packing.type_pickling import failing_annotations
 
 FUNCTIONS = (FunctionType, functools._lru_cache_wrapper)
@@ -159,8 +158,6 @@ def _warn_of_variables(function: FunctionType) -> None:
     """Warn about global variables that make the results of a function differ if each node has a copy of them."""
     known, code = function.__globals__, function.__code__
     names = mentions(code)
-    if ("hash" in names.names or "__subclasses__" in names.names) and not is_library(known.get("__name__")):
-        _warn_of_process(function)
     for name in sorted((names.variables.keys() & known.keys()) - {*code.co_freevars}):
         warn_of_generator(f"{function.__name__}()", name, known[name], function)
         # Changes in place are observed on the nodes. Variables that are None at first are created on first use.
@@ -176,24 +173,6 @@ def _warn_at(function: FunctionType, text: str) -> None:
     """Warn at the first line of a function. The line that has sent it may be on another thread."""
     code = function.__code__
     warn_at(text, UserWarning, code.co_filename, code.co_firstlineno, __name__, shown_warnings)
-
-
-def _warn_of_process(function: FunctionType) -> None:
-    """Warn if a function asks Python something that has another answer in each process."""
-    names = mentions(function.__code__)
-    uses_hash = "hash" in names.variables and "hash" not in (*function.__globals__, *function.__code__.co_freevars)
-    if uses_hash and function.__name__ != "__hash__" and not os.environ.get("PYTHONHASHSEED", "").isdigit():
-        _warn_at(
-            function,
-            f"{function.__name__}() uses hash(). For texts, bytes and dates, it gives other numbers on the nodes than "
-            "in the notebook, and after each restart. Use zlib.crc32(text.encode())",
-        )
-    if "__subclasses__" in names.names:
-        _warn_at(
-            function,
-            f"{function.__name__}() uses __subclasses__(). A node has only the classes that it has received or "
-            "imported, so some can be missing. Keep the classes in a list or a dict",
-        )
 
 
 def warn_of_generator(user: str, name: str, value: Any, function: FunctionType | None = None) -> None:

@@ -40,6 +40,7 @@ from mpreg_lab.workflow.steps.attributes import look_up
 
 from .lines_above import LinesAbove
 from .options import WorkflowOptions
+from .process_needs import process_needs
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
@@ -215,6 +216,9 @@ def _translate(
         assigns=cell.options.assign,
         earlier=earlier.keys(),
         unsendable=partial(_is_unsendable, cell.options),
+        process_needs=partial(
+            process_needs, text=cell.text, namespace=namespace, on_threads=_is_on_threads(cell.options)
+        ),
         stays=cell.stays,
         ignores_options=cell.ignores_options,
         defers_annotations=_defers_annotations(cell.variables, cell.text),

@@ -25,7 +25,6 @@ from mpreg_lab.cells.workflows.dividing import has_work
 from mpreg_lab.cells.workflows.early_values import Replacements
 from mpreg_lab.cells.workflows.flow import Flow, Statement
 from mpreg_lab.cells.workflows.resuming import Rest
-from mpreg_lab.cells.workflows.set_orders import SetOrders
 from mpreg_lab.client.runs.run import start_rerun
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, NotationError
@@ -135,19 +134,13 @@ class CellSteps:
                     raise
                 choice.reject(stretch)  # The notebook reports it, after the lines above it have run.
                 continue
-            if not any(map(choice.is_required, stretch)) and self._loses_order_of_set(read):
-                choice.reject(stretch)
-            elif is_required or choice.accepts(stretch, read.flow, self.variables):
+            if is_required or choice.accepts(stretch, read.flow, self.variables):
                 below = [node.lineno for node in self._text.nodes[found[-1] + 1 :] if has_work(node)]
                 read.cell.left_out = _lines(below)
                 read.cell.needed = self._needed = choice.used_below(stretch) | _assigned_by_name(stretch)
                 self._chosen = read
                 return Stretch(found)
         return None
-
-    def _loses_order_of_set(self, read: ReadCell) -> bool:
-        cell = read.draft.translation()[1]
-        return bool(SetOrders(cell.groups, cell.lines.values(), self.variables).warnings)
 
     def _read(self, positions: Sequence[int]) -> ReadCell:
         nodes = self._text.nodes

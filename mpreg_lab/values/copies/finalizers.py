@@ -56,7 +56,7 @@ def new_without_destructor(make: Callable[..., Any], args: tuple[Any, ...]) -> A
 
 
 def _use_up_destructor(value: Any) -> None:
-    kind = type(value)
+    kind: Any = type(value)
     set_class = vars(object)["__class__"].__set__  # The class can have its own `__setattr__`.
     try:
         set_class(value, _Inert)

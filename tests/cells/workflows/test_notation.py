@@ -685,12 +685,7 @@ def member(first, name, i, value, retries):
     )
 
 
-# The drawn functions are unknown, so they may use the order of a set that two lines pass.
-may_pass_sets = pytest.mark.filterwarnings(r"ignore:line \d+ uses the order of the set")
-
-
 @pytest.mark.slow
-@may_pass_sets
 @unhurried
 @given(workflows())
 def test_a_workflow_written_in_the_notation_is_read_as_the_same_workflow(made):
@@ -710,7 +705,6 @@ def test_a_written_fan_out_keeps_the_names_of_its_loop_variables():
 
 
 @pytest.mark.filterwarnings("ignore:a line uses a step that is defined further down")
-@may_pass_sets
 @unhurried
 @given(workflows(), st.randoms())
 def test_the_order_of_the_lines_does_not_change_the_steps(made, random):

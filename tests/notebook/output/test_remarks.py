@@ -79,15 +79,13 @@ def test_a_python_warning_is_in_the_header_unless_a_filter_ignores_it(outputs_of
     outputs_of("%env PYTHONHASHSEED=random")  # With a fixed seed, `hash` would be safe.
     outputs_of("%mpreg start 1 --processes --name other --as other")
     try:
-        outputs = outputs_of("%%mpreg -c other\ncode = hashed('a')")
-        assert "UserWarning: hashed() uses hash()" in stream(outputs, "stderr")
+        outputs = outputs_of("%%mpreg -c other\ncode = other.submit(hashed, 'a').result()")
+        assert "CopyWarning: hashed() uses hash()" in stream(outputs, "stderr")
         assert ALERT in html(outputs)
-        outputs_of("%env MPREG_PROGRESS=on\ndef lazy(x): return (y for y in [nap(x)])")
-        assert ALERT in html(outputs_of("%%mpreg_parallel --always -c other\nfor x in (1, 2):\n    made = lazy(x)"))
         outputs_of("warnings.filterwarnings('ignore', '.*uses hash')\ndef hashed_too(x): return hash(x)")
-        assert ALERT not in html(outputs_of("%%mpreg -c other\ncode = hashed_too('a')"))
+        assert ALERT not in html(outputs_of("%%mpreg -c other\ncode = other.submit(hashed_too, 'a').result()"))
     finally:
-        outputs_of("%env MPREG_PROGRESS=off\n%mpreg stop other")
+        outputs_of("%mpreg stop other")
 
 
 @pytest.mark.parametrize(("kind", "count"), [(NoticeKind.REPEATED_DRAWS, 1), (NoticeKind.COSTLY_COPIES, 0)])

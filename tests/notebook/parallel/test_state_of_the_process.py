@@ -249,13 +249,13 @@ def test_a_patch_is_noticed_under_another_name_and_in_a_dict(notebook):
 
 def test_a_function_keeps_a_setting_that_it_has_made_with_a_call(notebook):
     setup = """
-        import calendar
+        import csv
         def week(month):
-            return slow(month), calendar.monthcalendar(2020, month)[0]
+            return slow(month), month * next(csv.reader(['a;b'], 'semicolons'))
         def weeks(function):
-            calendar.setfirstweekday(6)
+            csv.register_dialect('semicolons', delimiter=';')
             found = [function(month) for month in range(1, 4)]
-            calendar.setfirstweekday(0)
+            csv.unregister_dialect('semicolons')
             return found
     """
 

@@ -175,7 +175,6 @@ def test_one_cell_that_a_pickle_would_not_restore_keeps_its_table_an_object(shel
         assert shell.user_ns["done"]["found"] is True, made
 
 
-@pytest.mark.filterwarnings("ignore:order.. uses the order of the set")  # Only a set of numbers can keep it.
 def test_a_set_in_one_cell_of_a_large_table_keeps_its_order(shell):
     run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}")
     run(shell, "def odd(): return set(range(1, 901, 64)) - set(range(1, 301, 64))")

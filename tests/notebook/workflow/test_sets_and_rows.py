@@ -1,6 +1,5 @@
 """Results stay with their members of a set, and rows stay shared, or a message names the difference."""
 
-import linecache
 import warnings
 
 import pytest
@@ -9,9 +8,9 @@ from IPython.utils.capture import capture_output
 
 from mpreg_lab import earlier_cells
 from mpreg_lab.cluster.local import running_clusters
+from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook.settings import reset
 from mpreg_lab.values.comparing import sharing
-from mpreg_lab.values.copies.reducers import CopyWarning
 
 NOTEBOOK = """
 import collections, dataclasses, functools, operator, pickle
@@ -154,11 +153,11 @@ def test_a_step_can_look_up_a_set_among_frozen_sets(notebook):
     assert notebook.ev("found") == (True, 5)
 
 
-def test_a_warning_points_at_the_line_that_calls_the_function(notebook):
-    with pytest.warns(CopyWarning) as warned:
-        notebook.run_cell(WORKFLOW + "n = len(shops)\ntotals = of_global(0)")
+def test_the_refusal_of_a_step_names_the_line_that_calls_the_function(notebook):
+    with pytest.raises(NotationError, match=r"the set 'shops' in of_global\(\).*sorted") as refused:
+        said(notebook, WORKFLOW + "n = len(shops)\ntotals = of_global(0) | retries(1)")
 
-    assert linecache.getline(warned[0].filename, warned[0].lineno) == "totals = of_global(0)\n"
+    assert refused.value.line == 3
 
 
 def test_a_loop_over_a_set_stays_parallel(notebook):
@@ -168,28 +167,34 @@ def test_a_loop_over_a_set_stays_parallel(notebook):
 
 
 @pytest.mark.parametrize(
+    "cell",
+    [
+        "made = load()\ntotals = [revenue(shop) for shop in made]",
+        "shops.add('shop 20')\ntotals = list(map(revenue, shops))",
+        "totals = revenues(chains['north'])",
+        "totals = appended(chains['north'])",
+        "totals = used_before_sorting(chains['north'])",
+        "made = load()\ntotals = np.isin(list(made), ['shop 1']).tolist()",
+        "area = Area('north', load())\ntotals = revenues(area.outlets)",
+        "name, members = Pair('north', load())\ntotals = revenues(members)",
+        "totals = of_global(0)",
+        "totals = [revenue(s) for s in shops - closed]\npairs = dict(zip(shops - closed, totals))",
+        "made, totals = with_members(0)",
+        "made = load()\ntotals = ','.join(str(revenue(s)) for s in made)",
+        "made = load()\nrows = [f'{s}' for s in made]\ntotals = ' '.join(rows)",
+    ],
+)
+def test_any_other_use_of_the_order_in_a_cell_has_that_of_the_notebook(notebook, cell):
+    said(notebook, WORKFLOW + cell)
+    totals = notebook.ev("totals")
+    said(notebook, cell)
+
+    assert totals == notebook.ev("totals")
+
+
+@pytest.mark.parametrize(
     ("cell", "subject"),
     [
-        (
-            WORKFLOW + "made = load()\ntotals = [revenue(shop) for shop in made]",
-            "line 3 uses the order of the set 'made'",
-        ),
-        (WORKFLOW + "shops.add('shop 20')\ntotals = list(map(revenue, shops))", "line 3 uses"),
-        (WORKFLOW + "totals = revenues(chains['north'])", "revenues() uses the order of the set 'members'"),
-        (WORKFLOW + "totals = appended(chains['north'])", "appended() uses"),
-        (WORKFLOW + "totals = used_before_sorting(chains['north'])", "used_before_sorting() uses"),
-        (WORKFLOW + "made = load()\nknown = np.isin(list(made), ['shop 1'])", "line 3 uses"),
-        (WORKFLOW + "made = load()\nt = customers(12)\nt.insert(0, 'a', [revenue(s) for s in made])", "line 4 uses"),
-        (WORKFLOW + "area = Area('north', load())\ntotals = revenues(area.outlets)", "revenues() uses"),
-        (WORKFLOW + "name, members = Pair('north', load())\ntotals = revenues(members)", "revenues() uses"),
-        (WORKFLOW + "totals = of_global(0)", "of_global() uses the order of the set 'shops'"),
-        (
-            WORKFLOW + "totals = [revenue(s) for s in shops - closed]\npairs = dict(zip(shops - closed, totals))",
-            "line 3",
-        ),
-        (WORKFLOW + "made, totals = with_members(0)", "revenues() uses"),
-        (WORKFLOW + "made = load()\nrow = ','.join(str(revenue(s)) for s in made)", "line 3 uses"),
-        (WORKFLOW + "made = load()\nrows = [f'{s}' for s in made]\ntext = ' '.join(rows)", "line 3 uses"),
         ("mpreg_lab.parallel_map(of_global, range(3));", "of_global() uses"),
         ("list(cluster.map(revenues, [[], shops]));", "revenues() uses"),
         ("list(cluster.map(of_row, [{'shops': shops}]));", "revenues() uses"),
@@ -207,7 +212,7 @@ def test_a_loop_over_a_set_stays_parallel(notebook):
         ),
     ],
 )
-def test_any_other_use_of_the_order_of_a_copy_gets_one_warning(notebook, cell, subject):
+def test_a_loop_or_a_call_that_uses_the_order_of_a_copy_gets_one_warning(notebook, cell, subject):
     (message,) = [line for line in said(notebook, cell) if "set" in line]
 
     assert message.startswith(subject)

@@ -19,6 +19,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading import kinds
+from mpreg_lab.cells.reading.process_uses import ProcessUses
 from mpreg_lab.cells.reading.set_flow import SetFlow, may_make_sets
 from mpreg_lab.cells.reading.set_search import makes_sets, sets_in
 from mpreg_lab.engine.calling.change_check import ChangeCheck
@@ -60,7 +61,7 @@ from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
 from .shared_tables import shared_table
-from .unsent_state import active_patch, called_setter, changed_cache, remembered_draw
+from .unsent_state import active_patch, remembered_draw, unsent_need
 
 _MAY_HAVE_EFFECT = re.compile(
     "open|write|save|dump|export|to_|copy|exec|sql|commit|insert|update|delete|drop|merge|connect|subprocess|system"
@@ -174,7 +175,7 @@ class Prepared:
         self._check_imports_in_contexts()
         if self.is_in_function and (name := kept_handle(self.levels[0], self._own_functions())):
             raise StaysError(Reason(0, f"keeps the result of {name}(), which belongs to its process", Cause.RESULT))
-        if not (context.on_threads or options.independent) and (reason := self._state_of_process(libraries)):
+        if not (context.on_threads or options.independent) and (reason := self._state_of_process()):
             raise StaysError(reason)
         is_remote = not options.is_on_this_machine(globals_)
         self.library_settings = LibrarySettings(
@@ -208,17 +209,12 @@ class Prepared:
             if library in self._imported_by_work():
                 raise StaysError(Reason(0, f"may need {state}, and the nodes are outside of that", Cause.CHECK))
 
-    def _state_of_process(self, libraries: frozenset[str]) -> Reason | None:
+    def _state_of_process(self) -> Reason | None:
         """Return why the loop seems to need this process."""
         scope, file, memoized = self.context.scope, self.origin.file, self._check.memoized.values()
         if any(value is hash or value is id for value in self.outer.values()):  # As in `names.map(hash)`.
             return Reason(0, "uses id() or hash(), which give other answers in another process", Cause.CHECK)
-        reason = remembered_draw(scope, memoized)
-        if reason is None and (self.is_in_function or self.options.is_of_workflow):
-            # These are guesses from texts, so they do not overrule a user who has chosen the loop for the nodes.
-            names = self._check.names | mentions(self.function.__code__).names
-            return called_setter(scope, file, libraries, names) or changed_cache(scope, file, memoized)
-        return reason
+        return remembered_draw(scope, memoized) or unsent_need(scope, file, self.levels[0], self._own_functions())
 
     def _values(self, names: Iterable[str]) -> dict[str, Any]:
         variables = self.division.variables
@@ -335,15 +331,18 @@ class Prepared:
         for name, value in () if self.context.on_threads else given:  # Threads get the originals, but return copies.
             self._sets.add_variable(name, sets_in([value]))
         uses = self._sets.uses()
-        # The order of a set that the work makes only matters if the notebook receives a copy of it.
+        process = ProcessUses([self.levels[0]], self.context.scope.variables, self._own_functions()) if uses else None
+        of_texts = {use.node for use in process.of_sets(uses)} if process and not self.context.on_threads else ()
+        # Otherwise, the order of a set that the work makes only matters if the notebook receives a copy of it.
         returned = self._returned_sets(self._sets) if uses else set()
         uses = [
             use
             for use in uses
-            if any(isinstance(each, str) or (use.has_positions and each in returned) for each in use.origins)
+            if use.node in of_texts
+            or any(isinstance(each, str) or (use.has_positions and each in returned) for each in use.origins)
         ]
         name = ast.unparse(uses[0].node) if uses else ""
-        text = f"uses the order of the set {name!r}, which differs in its copies"
+        text = f"uses the order of the set {name!r}, which differs on a node"
         return Reason(0, text, variable=name) if name else None
 
     def _own_functions(self) -> list[FunctionType]:
