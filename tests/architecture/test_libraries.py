@@ -106,6 +106,7 @@ OTHER_QUESTIONS = {
     ("cells.reading.library_calls", "append insert setdefault update"),  # Which calls change a setting?
     ("cells.reading.places", "append extend insert"),  # Which add words to a command?
     *(("cells.reading.places", "insert update"), ("cells.reading.tables", "insert update")),  # Words of SQL.
+    *(("cells.reading.lookups", "pop setdefault"), ("cells.reading.lookups", "discard remove")),  # Which seek a key?
     ("cells.reading.purity", "next pop setdefault"),  # Which return a part of their object?
     # Which keep, show or ignore the order of a set?
     ("cells.reading.set_flow", "add append appendleft insert setdefault"),

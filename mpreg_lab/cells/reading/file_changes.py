@@ -116,7 +116,7 @@ def _written(call: LibraryCall, paths: list[_Path]) -> list[_Path]:
     if conventions.uses_open_file(call.name) and not call.origin:  # Such as `tree.write("a.xml")`.
         return [path for path in paths[:1] if files_in([text := text_of(path.value)]) and text.split() == [text]]
     known = [path for path in paths if _is_path(text_of(path.value))]
-    takes_data_first = call.name in ("dump", "urlretrieve") or call.origin == "torch.save"
+    takes_data_first = call.name in ("dump", "urlretrieve")
     return known[:1] or (paths[-1:] if takes_data_first else paths[:1])
 
 

@@ -8,7 +8,7 @@ from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property, partial
-from inspect import iscoroutinefunction
+from inspect import getattr_static, iscoroutinefunction
 from itertools import product
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
@@ -265,8 +265,12 @@ class Flow:
         root = root_of(function)
         if not isinstance(root, ast.Name) or root not in free_names(node) or root.id in self._values:
             return True
-        is_known = root.id in self.namespace or hasattr(builtins, root.id)
-        return is_known and not _is_async(look_up(ast.unparse(function), self.namespace))
+        if root.id not in self.namespace:
+            return hasattr(builtins, root.id)
+        found: object = self.namespace[root.id]
+        for name in ast.unparse(function).split(".")[1:]:  # A property must not run.
+            found = getattr_static(found, name, None)
+        return not _is_async(found)
 
     def calls_registered(self, statement: Statement) -> bool:
         """Whether a statement calls a function that only the cluster can have."""
@@ -731,7 +735,7 @@ class Flow:
     def _check_memory(self, statement: Statement) -> None:
         """Keep a change of an array in the notebook if a table or a sparse matrix has the same memory."""
         changed = sorted(self.namespace.keys() & statement.changed - self._values.keys() - self.latest.keys())
-        if not any(type(self.namespace[name]).__module__.startswith(("numpy", "pandas", "scipy")) for name in changed):
+        if all(type(self.namespace[name]).__module__ in ("builtins", "__main__") for name in changed):
             return
         others = [name for name in list(self.namespace) if self.rules.assigns or name in self._last_use]
         for name, other in product(changed, filter(is_users_variable, others)):
