@@ -225,7 +225,6 @@ class Flow:
         self.has_single_assignments = are_single_assignments(written)
         self.remarks: list[Advice | Note] = []
         self.obstacles: dict[Statement, str] = {}
-        self.doubts_draws = False
         self._last_use = {name: (at, each) for at, each in enumerate(written) for name in names_in(each.node)}
         self.needed = set(self._last_use)
         self.needed.update(name for each in written for _, option in each.options for name in names_in(option))
