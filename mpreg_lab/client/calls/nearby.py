@@ -28,8 +28,10 @@ def objects_near(values: Iterable[Any]) -> list[Any]:
 
 def _parts_of(value: Any) -> Iterable[Any]:
     kind = type(value)
-    if kind is list or issubclass(kind, tuple):
-        return list(islice(value if kind is list else tuple.__iter__(value), _MOST_PARTS))
+    if kind is list:
+        return list(value[:_MOST_PARTS])
+    if issubclass(kind, tuple):
+        return tuple.__iter__(value)
     if kind is MethodType:
         return (value.__self__,)
     if kind is partial:

@@ -60,7 +60,7 @@ def _writes_of(chain: list[dis.Instruction], steps: list[dis.Instruction], unuse
         is_direct = all(each.opname != "BINARY_OP" or each.argrepr != "[]" for each in links)
         names = path[:-1] if store.opname.endswith("ATTR") and path[1:][-1:] == [store.argval] else path
         yield Write(".".join(names), is_deep=not is_direct)
-    for each, call in pairwise([None, *links]):
+    for each, call in zip([None, *links], links, strict=False):
         if not call.opname.startswith("CALL") or call.opname.startswith("CALL_INTRINSIC"):
             continue
         is_unused = call.offset in unused

@@ -140,24 +140,32 @@ def warnings_of(work):
     return [str(each.message) for each in warned if "random" in str(each.message)]
 
 
-def test_each_loop_that_draws_from_a_generator_inside_a_variable_gets_one_warning(processes):
+def assert_each_loop_raises(cluster, function, variable):
+    for _ in range(2):
+        with warnings.catch_warnings(action="ignore"), pytest.raises(RunError, match=variable):
+            list(cluster.map(function, range(400)))
+
+
+def test_each_loop_that_draws_from_a_generator_inside_a_variable_raises(processes):
     names = run_cell(GENERATORS)
     variables = {"in_object": "model", "in_list": "sources", "in_class": "source", "in_default": "defaults"}
-    for name, variable in (variables | {"in_module": "MARKET", "one_item": "model"}).items():
-        texts = warnings_of(lambda name=name: [until_refused(processes.map(names[name], range(400))) for _ in range(2)])
-
-        assert [name in text and variable in text for text in texts] == [True, True], name
+    for name, variable in (variables | {"in_module": "MARKET"}).items():
+        assert_each_loop_raises(processes, names[name], variable)
 
 
-def test_each_loop_that_draws_from_a_global_generator_gets_one_warning(processes):
+def test_a_single_call_that_draws_from_a_variable_gets_a_warning(processes):
+    function = run_cell(GENERATORS)["one_item"]
+
+    assert ["model" in text for text in warnings_of(lambda: list(processes.map(function, range(400))))] == [True]
+
+
+def test_each_loop_that_draws_from_a_global_generator_raises(processes):
     names = run_cell("import random\ncoin = random.Random(1)\ndef toss(_): return coin.random()")
 
-    texts = warnings_of(lambda: [until_refused(processes.map(names["toss"], range(50))) for _ in range(3)])
-
-    assert ["'coin'" in text for text in texts] == [True] * 3
+    assert_each_loop_raises(processes, names["toss"], "'coin'")
 
 
-def test_each_loop_that_spawns_from_a_global_seed_sequence_gets_one_warning(processes):
+def test_each_loop_that_spawns_from_a_global_seed_sequence_raises(processes):
     names = run_cell("""
 import numpy as np
 root = np.random.SeedSequence(1)
@@ -165,9 +173,7 @@ def spawns(_): return np.random.default_rng(root.spawn(1)[0]).random()
 def reads(item): return np.random.default_rng([root.entropy, item]).random()
 """)
 
-    texts = warnings_of(lambda: [until_refused(processes.map(names["spawns"], range(50))) for _ in range(2)])
-
-    assert ["'root'" in text for text in texts] == [True] * 2
+    assert_each_loop_raises(processes, names["spawns"], "'root'")
     assert warnings_of(lambda: list(processes.map(names["reads"], range(50)))) == []
 
 

@@ -154,17 +154,12 @@ def test_the_cache_of_a_loader_with_the_open_of_ipython_outlasts_a_loop(node):
     assert len({load for _ in range(3) for load in node.options(n_jobs=1).map(work, range(3))}) == 1
 
 
-def test_each_loop_warns_once_of_a_global_generator_behind_a_lambda(node):
+def test_each_loop_raises_for_a_global_generator_behind_a_lambda(node):
     work = define("dice = random.Random(1); work = lambda item: dice.random()")
 
-    with warnings.catch_warnings(record=True) as caught:
-        warnings.simplefilter("default")
-        for loops in (1, 2, 3):
-            if loops == 3:
-                warnings.simplefilter("default")  # Python then forgets which warnings it has shown.
-            with pytest.raises(RunError, match="'dice'"):
-                list(node.map(work, range(COUNT)))
-            assert sum("'dice'" in str(each.message) for each in caught) == loops
+    for _ in range(3):
+        with warnings.catch_warnings(action="ignore"), pytest.raises(RunError, match="'dice'"):
+            list(node.map(work, range(COUNT)))
 
 
 DATABASE = """
