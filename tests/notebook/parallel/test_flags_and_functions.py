@@ -103,7 +103,7 @@ def test_a_cell_names_the_functions_whose_iterations_came_from_the_cache(noteboo
 
     assert first.said == ""
     asking, computing = second.said.splitlines()
-    assert "warning" in asking
+    assert "not sent again" in asking
     assert "3 iterations in statuses()" in asking
     assert computing == "4 iterations in computed() came from the cache."
 

@@ -151,21 +151,20 @@ def test_a_returned_view_sees_a_later_change_of_its_array(notebook, magic):
 
 
 @under_both
-def test_a_view_that_cannot_be_made_again_is_made_in_the_notebook_or_named(notebook, magic):
+def test_a_view_that_cannot_be_made_again_is_made_in_the_notebook(notebook, magic):
     for item in ("np.ones((4, 2))[:, 0]", "np.ma.array([1.0, 1.0, 2.0])", "np.array([1, 1, None])"):
-        seen, answer = after(notebook, magic, picking("", item, "item[:2]"), EACH, "[part.tolist() for part in found]")
+        _, answer = after(notebook, magic, picking("", item, "item[:2]"), EACH, "[part.tolist() for part in found]")
 
         assert answer == [[1, 1]] * 3
-        assert (seen.printed + seen.said).count("a view of 'item") == 1, item
-        assert magic != PARALLEL or notebook.shell.ev("all(map(np.shares_memory, found, items))"), item
+        assert notebook.shell.ev("all(map(np.shares_memory, found, items))"), item
 
 
 @under_both
-def test_a_returned_memoryview_is_one_or_is_named(notebook, magic):
+def test_a_returned_memoryview_is_one(notebook, magic):
     question = "[getattr(part, 'obj', None) is item for part, item in zip(found, items)]"
-    seen, answer = after(notebook, magic, picking("", "bytearray(4)", "memoryview(item)[:2]"), EACH, question)
+    _, answer = after(notebook, magic, picking("", "bytearray(4)", "memoryview(item)[:2]"), EACH, question)
 
-    assert answer == [True] * 3 if magic == PARALLEL else "may be a view of 'items'" in seen.printed + seen.said
+    assert answer == [True] * 3
 
 
 @under_both

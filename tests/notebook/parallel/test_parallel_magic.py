@@ -235,14 +235,17 @@ def test_threads_share_a_client_that_cannot_be_sent(notebook):
     assert (seen.error, seen.said, seen.printed) == (None, "", "asked 0\nasked 1\nasked 2\n")
 
 
-def test_a_change_on_threads_is_named_and_not_repeated(notebook):
+def test_a_change_on_threads_is_an_error_and_not_repeated(notebook):
     notebook.begin("seen = []\ndef f(i):\n  getattr(seen, 'append')(i)\n  return slow(i)")
 
     seen = notebook.run("%%mpreg_parallel --threads\nfound = [f(i) for i in range(3)]")
 
-    assert seen.here == 3
-    assert "warning" in seen.said
-    assert "'seen'" in seen.said
+    assert seen.here <= 3
+    assert (type(seen.error).__name__, "'seen'" in str(seen.error), "found" in seen.variables) == (
+        "RunError",
+        True,
+        False,
+    )
 
 
 def test_independent_leaves_out_the_check(notebook):

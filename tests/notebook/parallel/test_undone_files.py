@@ -171,6 +171,15 @@ def following():
     notebook.compare(SETUP + function, "for i in range(2):\n  convert(i)\n  out.append(following())")
 
 
+def test_a_class_with_native_code_writes_new_files_in_parallel_and_overwrites_in_order(notebook):
+    pytest.importorskip("h5py")
+    notebook.begin("import h5py\ndef f(i):\n  with h5py.File(f'part{i}.h5', 'w') as file:\n    file['x'] = slow(i)")
+
+    first, second = (notebook.run("%%mpreg_parallel --always\nfor i in range(3):\n  f(i)") for _ in range(2))
+
+    assert (first.here, first.error, second.here, "overwrite" in second.reasons[0]) == (0, None, 3, True)
+
+
 TABLE = """
 def sql(query):
     with sqlite3.connect("shop.db", timeout=30) as connection:

@@ -272,7 +272,9 @@ def test_a_parallel_loop_raises_if_it_cannot_take_a_draw_back(notebook, case):
 
     plain, seen = notebook.both(SET_UP + earlier, f"for x in range(6):\n  {body}", f"--always {flags}")
 
-    if seen.differences(plain):
+    if seen.error is None:  # The first number can come before any seed.
+        assert seen.variables["found"][1][1:] == plain.variables["found"][1][1:]
+    else:
         assert ("generator of numpy.random" in str(seen.error), notebook.shell.user_ns["found"]) == (True, [])
 
 

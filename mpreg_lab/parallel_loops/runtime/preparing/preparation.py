@@ -187,7 +187,7 @@ class Prepared:
     def _ordered_effect(self) -> Reason | None:
         """Return what the work does outside of its process that must keep its order."""
         options = self.options
-        if not options.declares_independence and (table := shared_table(self)):
+        if not options.declares_independence and (table := shared_table(self.levels[0], self.division, self.function)):
             return Reason(0, f"reads and writes the table {table!r} of a database", Cause.CHECK)
         libraries = (self.libraries | self._imported_by_work()) - {"subprocess"}
         has_unseen_writers = not are_observed(libraries)

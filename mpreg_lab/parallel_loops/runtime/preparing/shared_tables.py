@@ -3,24 +3,19 @@
 from __future__ import annotations
 
 import ast
-from typing import TYPE_CHECKING
+from types import FunctionType
 
 from mpreg_lab.cells.sql_writers import may_write_tables
-from mpreg_lab.parallel_loops.analysis.division import LoopPart, lines_in
-
-if TYPE_CHECKING:
-    from .preparation import Prepared
+from mpreg_lab.parallel_loops.analysis.division import DividedLoop, LoopPart, lines_in
 
 
-def shared_table(prepared: Prepared) -> str:
+def shared_table(statement: ast.For, division: DividedLoop, work: FunctionType) -> str:
     """Return the name of the table. Empty: none is known."""
-    variables = prepared.context.scope.variables
-    division = prepared.division
-    statement = prepared.levels[0]
+    variables = division.variables.context.scope.variables
     # The work may only read, and overtake the lines in the notebook that write.
     in_order = [variables[name] for name in division.ordered.reads if name in variables]
     names = [each.attr for each in ast.walk(statement) if isinstance(each, ast.Attribute)]
-    if not may_write_tables(prepared.function, *in_order, names=names):
+    if not may_write_tables(work, *in_order, names=names):
         return ""
     from mpreg_lab.cells.reading.tables import TableReader  # Few loops need it.
 

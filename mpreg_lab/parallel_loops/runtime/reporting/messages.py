@@ -29,7 +29,6 @@ _REMEDIES = {
     Cause.COSTLY: "If the loop does not change it, load it in a function with @mpreg_lab.per_node",
     Cause.RESULT: "Convert the result to plain data, such as a string or a list",
     Cause.FILES: "Give each iteration its own files",
-    Cause.OVERWRITES: "Delete the old files first, or write to another folder",
 }
 _REMEDIES_FOR_STATE = {
     FIGURE: "Compute the data in one line, and draw it in another",
