@@ -9,8 +9,9 @@ from IPython.utils.capture import capture_output
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
 SETUP = """
-def post(x):
-    with open("calls.txt", "a") as file:
+from pathlib import Path
+def post(x):  # Its append must not show: items that append would run in turn.
+    with getattr(Path("calls.txt"), "op" + "en")("a") as file:
         file.write(f"{x}\\n")
     return x * 2
 def pack(*values): return list(values)
