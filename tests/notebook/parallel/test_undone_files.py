@@ -171,9 +171,8 @@ def following():
     notebook.compare(SETUP + function, "for i in range(2):\n  convert(i)\n  out.append(following())")
 
 
-def test_a_class_with_native_code_writes_new_files_in_parallel_and_overwrites_in_order(notebook):
-    pytest.importorskip("h5py")
-    notebook.begin("import h5py\ndef f(i):\n  with h5py.File(f'part{i}.h5', 'w') as file:\n    file['x'] = slow(i)")
+def test_a_method_beside_an_unobserved_library_writes_new_files_in_parallel_and_overwrites_in_order(notebook):
+    notebook.begin("import zmq\ndef f(i):\n  zmq.zmq_version()\n  np.full(1, slow(i)).tofile(f'part{i}.bin')")
 
     first, second = (notebook.run("%%mpreg_parallel --always\nfor i in range(3):\n  f(i)") for _ in range(2))
 

@@ -19,6 +19,7 @@ from mpreg_lab.cells.reading.places import argument, may_append
 from mpreg_lab.cells.reading.survey import Facts, Surveyor
 from mpreg_lab.cells.reading.texts import GAP, text_of
 from mpreg_lab.cells.reading.trees import at
+from mpreg_lab.engine.tracking.watch import are_observed
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.worker.claims import is_file_name
@@ -129,7 +130,7 @@ def _overwritten_unseen(facts: Facts, functions: Mapping[str, str], rules: Rules
         package = functions.get(use.verb)
         is_seen = bool(_OBSERVED_WRITER.fullmatch(use.verb) or conventions.removes_files(use.verb))
         if package is not None:  # `native_calls.py` replaces functions, but no classes.
-            is_seen |= package in ("os", "shutil") or bool(catalog.is_observed(package))
+            is_seen |= are_observed([package])
             is_seen |= use.verb.islower() and not rules.is_declared
         if use.writes and not is_seen and not use.if_missing:
             pattern = "*".join(map(glob.escape, use.address.split(GAP)))
