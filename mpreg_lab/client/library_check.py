@@ -175,4 +175,4 @@ async def versions_here(libraries: Collection[str]) -> dict[str, str]:
 def other_version(library: str, theirs: str, ours: str) -> str:
     """Return the warning about a node or worker, without its name. Empty: the versions are equal, or one is unknown."""
     differs = ours and theirs and theirs != ours
-    return f"has {library} {theirs}, and the notebook has {ours}. Results may differ" if differs else ""
+    return f"has {library} {theirs}, and the notebook has {ours}. Install one version on both" if differs else ""

@@ -15,7 +15,7 @@ from tests.support.waiting import until
 
 pytestmark = pytest.mark.slow
 
-WARNING = "node 'far' has meters 1.9, and the notebook has 2.0. Results may differ"
+WARNING = "node 'far' has meters 1.9, and the notebook has 2.0. Install one version on both"
 
 
 def install(folder, version):
@@ -50,7 +50,7 @@ def url(older, tmp_path_factory):
 def heard():
     with warnings.catch_warnings(record=True) as found:
         warnings.simplefilter("always")
-        yield lambda: [str(each.message) for each in found if "Results may differ" in str(each.message)]
+        yield lambda: [str(each.message) for each in found if "Install one version on both" in str(each.message)]
 
 
 def test_each_way_to_submit_warns_once(url, meters, heard):
