@@ -7,12 +7,11 @@ import os
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
-from itertools import combinations
+from itertools import combinations, pairwise
 from pathlib import PurePath
 
 from mpreg_lab.cells.reading.library_calls import Act
-from mpreg_lab.effects import POLICY, Effect, is_race
-from mpreg_lab.libraries import conventions
+from mpreg_lab.effects import POLICY, Effect
 from mpreg_lab.types import StepName
 from mpreg_lab.workflow.cell_lines import CellLine
 from mpreg_lab.workflow.record import RunRecord, StepStatus
@@ -22,7 +21,6 @@ from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .damage import Doubt
-from .logs import has_only_equal_new_lines
 from .uses import Use, Uses, lines_of_step, subject_for
 
 _MOST_PATTERNS = 20
@@ -54,7 +52,7 @@ class _Visit:
         # The times of two nodes are estimates, which a late message shifts.
         has_one_clock = len(self.nodes | earlier.nodes) == 1
         is_early = self.started_s < earlier.ended_s or (not has_one_clock and self.sent_s < earlier.known_s)
-        if is_early and is_race(earlier.how | self.how):
+        if is_early and earlier.how | self.how != _READ:
             return True
         # A hit has found the file as it needs it, but the earlier line has changed it afterwards.
         has_changed = not all(POLICY[effect].can_share for effect in earlier.how)
@@ -88,12 +86,6 @@ def file_doubts(
         )
         steps = sorted([name for name in files if path in files[name] and uses.group_of(name) == use.group], key=_turn)
         yield doubt([use.group], path, text, can_repeat=any(writes_anew(name, path) for name in steps[:1]))
-    for use, path in _unordered_logs(uses, of_items, record, captions):
-        text = (
-            f"line {use.line}: the items of the loop have run in parallel, so they have appended to "
-            f"{PurePath(path).name!r} in any order. Return the rows, and write the file below the loop"
-        )
-        yield doubt([use.group], path, text, can_repeat=False)
     lines: dict[int, list[Use]] = {}
     for use in uses.statements:
         lines.setdefault(use.group, []).append(use)
@@ -149,7 +141,7 @@ def _files_in_loops(
     for use in uses.statements:
         if use.has_writing_items:
             fan_outs = [name for name, group in uses.groups.items() if group == use.group]
-            if path := _file_between_items(use, fan_outs, files):
+            if path := _file_between_items(fan_outs, files, record):
                 yield use, path
     for rest, line in lines.items():
         members = [use for use in uses.statements if use.group == uses.groups.get(rest)] if line.stages else []
@@ -157,30 +149,9 @@ def _files_in_loops(
         if not members or not loops:
             continue
         use = next((each for each in members if each.is_serial), members[0])
-        paths = [_file_between_items(use, stages, files) for stages in loops]
+        paths = [_file_between_items(stages, files, record) for stages in loops]
         if path := max(paths) or _file_between_stages(loops, rest, files, record):
             yield use, path
-
-
-def _unordered_logs(
-    uses: Uses, files: Mapping[str, Files], record: RunRecord, lines: Mapping[str, CellLine]
-) -> Iterator[tuple[Use, str]]:
-    """Yield each loop whose steps have appended different rows to a file that only its name has shown to be a log."""
-    for use in uses.statements:
-        if not use.existing_files:
-            continue
-        own = {name for name, group in uses.groups.items() if group == use.group}
-        stages = {stage for name in own & lines.keys() for loop in lines[name].stages for stage in loop}
-        stages &= uses.ordered_stages
-        if not stages and not use.has_writing_items:
-            continue
-        own |= stages
-        steps = [StepName(name) for name in files if name in own or line_of(name) in own]
-        computed = [name for name in steps if record.steps[name].status is not StepStatus.CACHED]
-        for path, size_bytes in use.existing_files.items():
-            writers = [name for name in computed if Effect.APPENDED in files[name].get(path, ())]
-            if len(writers) > 1 and not has_only_equal_new_lines(path, size_bytes):
-                yield use, path
 
 
 def _file_between_stages(
@@ -195,7 +166,7 @@ def _file_between_stages(
         how = {use for name in names for use in files[name][path]}
         if how == _READ and files.get(rest, {}).get(path, how) != how:
             return path
-        if not is_race(how):
+        if how == _READ:
             continue
         for first, second in combinations(names, 2):
             only_read = files[first][path] | files[second][path] == _READ
@@ -216,8 +187,8 @@ def _has_overtaken(record: RunRecord, later: StepName, earlier: StepName) -> boo
     return first._key not in needed
 
 
-def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, Files]) -> str:
-    """Return a file that one item has changed and another has used, whenever they ran. Empty: there is none."""
+def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], record: RunRecord) -> str:
+    """Return a file that one item has changed and another has used, unless they only appended in turn. Or else ""."""
     users: dict[str, set[str]] = {}
     how: dict[str, set[Effect]] = {}
     for name, of_step in files.items():
@@ -229,17 +200,15 @@ def _file_between_items(loop: Use, fan_outs: Sequence[str], files: Mapping[str, 
                 how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
     for path in sorted(path for path in users if how[path] != _READ):
-        is_log = not is_race(how[path]) or (loop.only_inserts and _is_database(path, how[path]))
-        is_log = is_log or (path in loop.existing_files and how[path] == {Effect.APPENDED, Effect.READ})
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
-        if len(users[path].union(*seekers)) > 1 and not is_log:
+        if len(users[path].union(*seekers)) < 2:
+            continue
+        steps = sorted(
+            [StepName(name) for name in files if path in files[name] and line_of(name) in fan_outs], key=_turn
+        )
+        if how[path] != {Effect.APPENDED} or any(_has_overtaken(record, *pair[::-1]) for pair in pairwise(steps)):
             return path
     return ""
-
-
-def _is_database(path: str, how: set[Effect]) -> bool:
-    """Whether a file was opened as a database. Only its name shows that if native code has opened it."""
-    return Effect.DATABASE in how or bool(conventions.is_database_file(path))
 
 
 def _matches(path: str, pattern: str) -> bool:

@@ -271,12 +271,6 @@ def existing_files(statement: Statement) -> set[str]:
     return found
 
 
-def only_inserts(statement: Statement) -> bool:
-    """Whether a statement uses databases only to add rows, as others append to a log."""
-    verbs = {each.verb for each in statement.effects.accesses if each.place is Place.DATABASE} - WITHOUT_ROWS
-    return bool(verbs) and verbs <= {"insert", "create"}
-
-
 def _only_data_differs(accesses: Collection[Access], *, is_bare: bool = False) -> bool:
     """Whether all calls with these accesses do the same, each with its own data."""
     for each in accesses:

@@ -21,9 +21,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from .argument_draws import ArgumentDraws
 from .brief_code import is_brief
 from .flow import Flow, Statement
-from .logs import sizes_of
 from .rewriting import call_place, has_work
-from .shared_places import existing_files, only_inserts
 
 Holder = tuple[str, str]
 """A value of a cell: ("step", the name of a step or fan-out), or ("variable", a name of the notebook)."""
@@ -59,8 +57,6 @@ class Use:
         is_assignment: Whether it only assigns variables.
         lasting: The variables that it assigns for later cells. The rest of the cell does not close or replace them.
         accumulates: See the function.
-        only_inserts: See `shared_places.only_inserts`.
-        existing_files: The absolute paths of `shared_places.existing_files`, with their sizes before the run.
         given_files: See `Effects`.
     """
 
@@ -96,8 +92,6 @@ class Use:
     is_assignment: bool
     lasting: frozenset[str]
     accumulates: bool
-    only_inserts: bool
-    existing_files: dict[str, int]
     given_files: dict[str, bool]
 
 
@@ -320,8 +314,6 @@ def uses_of(
             is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
             lasting=frozenset(name for name in _assigned(statement) if not flow.is_temporary(name, statement)),
             accumulates=accumulates(statement),
-            only_inserts=only_inserts(statement),
-            existing_files=sizes_of(existing_files(statement)),
             given_files=statement.effects.given_files,
         )
         uses.statements.append(use)

@@ -1,7 +1,8 @@
-"""A cell keeps the order of lines that share a database, and warns where their code does not show it."""
+"""A cell keeps the order of lines that share a database, and repeats or refuses them where their code does not show it."""
 
 import pytest
 
+from mpreg_lab import RunError
 from mpreg_lab.view.drawing.graph import picture
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from tests.notebook.magics import test_magics
@@ -23,7 +24,7 @@ def hidden_sql(text):
         getattr(db, "exec" + "ute")(text)
 def hidden_open(mode): getattr(pathlib.Path("a.txt"), "op" + "en")(mode).close()
 def meet(function, name, *args):
-    getattr(pathlib.Path(name), "mk" + "dir")()
+    getattr(pathlib.Path(name), "mk" + "dir")(exist_ok=True)
     while len(list(getattr(pathlib.Path(), "gl" + "ob")(name[:-1] + "?"))) < 2:
         time.sleep(0.01)
     time.sleep(0.1)
@@ -78,16 +79,27 @@ def notebook(request, shell, tmp_path, monkeypatch):
     shell.reset(new_session=False)
 
 
-def test_lines_that_have_raced_for_a_file_get_a_warning_with_the_remedy(notebook):
-    (of_database,) = said(notebook, "n = meet(hidden_sql, 'a1', 'insert into t values (1)')\nm = meet(total, 'a2')")
-    (of_file,) = said(notebook, "meet(hidden_open, 'b1', 'r')\nm = meet(hidden_open, 'b2', 'w')")
+def doubt_of(notebook, text):
+    """Return why a cell has repeated a line, or has failed."""
+    try:
+        (message,) = said(notebook, text)
+    except RunError as error:
+        return str(error)
+    return message
 
-    assert all(words in of_database for words in ("line 2", "line 3", "'shop.db'", "| after(n)"))
+
+def test_lines_that_have_raced_for_a_file_are_repeated_or_refused(notebook):
+    of_database = doubt_of(notebook, "n = meet(hidden_sql, 'a1', 'insert into t values (1)')\nm = meet(total, 'a2')")
+    of_file = doubt_of(notebook, "meet(hidden_open, 'b1', 'r')\nm = meet(hidden_open, 'b2', 'w')")
+    of_log = doubt_of(notebook, "n = meet(hidden_open, 'd1', 'a')\nm = meet(hidden_open, 'd2', 'a')")
+
+    assert "'a.txt'" in of_log
+    assert notebook.user_ns["m"] == 1
+    assert all(words in of_database for words in ("line 3 must run once more", "'shop.db'"))
     assert all(words in of_file for words in ("line 2", "line 3", "'a.txt'", "| after(done)"))
     for harmless in (
         "n = hidden_sql('insert into t values (2)')\nfound = total() | after(n)",
         "n = meet(hidden_sql, 'c1', 'select 1')\nm = meet(total, 'c2')",
-        "n = meet(hidden_open, 'd1', 'a')\nm = meet(hidden_open, 'd2', 'a')",
         "n = meet(hidden_open, 'e1', 'w')\nm = meet(hidden_open, 'e2', 'r') | after()",
     ):
         assert said(notebook, harmless) == [], harmless
@@ -147,8 +159,8 @@ def test_a_loop_that_only_appends_keeps_its_order_if_its_items_pass_on_one_file(
     assert "'a.txt'" in reason
 
 
-def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another(notebook):
-    (warning,) = said(notebook, "out = []\nfor k in (0, 1):\n    out.append(resume('a', k))")
+def test_a_loop_that_only_appends_is_doubted_if_an_item_looks_for_the_file_of_another(notebook):
+    warning = doubt_of(notebook, "out = []\nfor k in (0, 1):\n    out.append(resume('a', k))")
 
     assert "'a0.state'" in warning
     for independent in (
@@ -161,12 +173,12 @@ def test_a_loop_that_only_appends_warns_if_an_item_looks_for_the_file_of_another
         assert "out[1]" in notebook.user_ns["run"].record.steps
 
 
-def test_a_long_loop_warns_if_only_late_brief_items_share_a_file(notebook):
+def test_a_long_loop_is_doubted_if_only_late_brief_items_share_a_file(notebook):
     loop = "out = []\nfor k in range(400):\n    out.append(save(k, twice=371))"
 
-    (warning,) = said(notebook, loop)
+    warning = doubt_of(notebook, loop)
 
-    assert "one has changed '371.saved'" in warning
+    assert "'371.saved'" in warning
 
 
 def test_a_pattern_finds_the_files_of_other_items_only_in_the_folders_that_it_searches(notebook, tmp_path):
@@ -177,7 +189,7 @@ def test_a_pattern_finds_the_files_of_other_items_only_in_the_folders_that_it_se
 
     assert said(notebook, loop.format((0, 1), "survey('flat', k)")) == []
     for folder, items in {"deep": (0, 1), "deeper": ("below/2", "below/3")}.items():
-        (warning,) = said(notebook, loop.format(items, f"deep_survey({folder!r}, k)"))
+        warning = doubt_of(notebook, loop.format(items, f"deep_survey({folder!r}, k)"))
         assert ".part'" in warning
 
 
