@@ -203,9 +203,8 @@ def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], rec
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) < 2:
             continue
-        steps = sorted(
-            [StepName(name) for name in files if path in files[name] and line_of(name) in fan_outs], key=_turn
-        )
+        steps = [StepName(name) for name in files if path in files[name] and line_of(name) in fan_outs]
+        steps.sort(key=_turn)
         if how[path] != {Effect.APPENDED} or any(_has_overtaken(record, *pair[::-1]) for pair in pairwise(steps)):
             return path
     return ""

@@ -1,4 +1,4 @@
-"""A cell keeps the order of lines that share a database, and repeats or refuses them where their code does not show it."""
+"""A cell keeps the order of lines that share a database, also where their code does not show it."""
 
 import pytest
 

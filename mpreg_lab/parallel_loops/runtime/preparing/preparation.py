@@ -24,6 +24,7 @@ from mpreg_lab.cells.reading.set_flow import SetFlow, may_make_sets
 from mpreg_lab.cells.reading.set_search import makes_sets, sets_in
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.engine.calling.loop_batches import CHECKS_ITSELF
+from mpreg_lab.engine.items.reach import Reach
 from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
 from mpreg_lab.engine.tracking.watch import are_observed, paths_for_native_code
@@ -57,7 +58,6 @@ from mpreg_lab.values.payload import CannotTravelError
 from mpreg_lab.workflow.steps.blocks import STANDS_FOR, with_globals
 
 from .library_settings import LibrarySettings
-from .reach import Reach
 from .seed_streams import seeds_of_user
 from .sent_work import SentWork
 from .shared_tables import shared_table
