@@ -113,7 +113,7 @@ def advise(text: str) -> None:
 
 
 def warn(text: str) -> None:
-    """Say that a result may differ from plain Python's, and let the header of the cell show that."""
+    """Show a warning, and let the header of the cell show that."""
     remarks.note_doubt(plain(text))
     highlight(text)
 

@@ -76,11 +76,11 @@ def _warn(checks: Iterable[tuple[Any, ChangeCheck]], n_jobs: int) -> bool:
         for change in check.changes():
             if change.name not in unset:
                 warn_of_step(
-                    NoticeKind.SHARED_VALUE,
+                    NoticeKind.UNCOPIED_TASKS,
                     ("joblib", change.name),
                     f"the tasks of joblib have changed {change.name!r}. With n_jobs={n_jobs}, they ran in the step "
                     "itself, which may use no further processes, and shared this object. In plain Python, each gets "
-                    "a copy, so the result may differ. Use n_jobs=1 to share it everywhere, or n_jobs=2 for copies",
+                    "a copy. Use n_jobs=1 to share it everywhere, or n_jobs=2 for copies",
                     RuntimeWarning,
                     user_function(function),
                 )

@@ -1,7 +1,7 @@
 """What this package has told the cell that is executing: its doubts about results, and whether it has given advice.
 
-A *doubt* is a message that a result may differ from plain Python's. The header of the cell's view shows that there are
-some. *Advice* is about speed, and a cell gives one piece of it. Outside of cells, advice is not limited.
+A *doubt* is a warning about what the user has asked for, such as calls on copies. The header of the cell's view counts
+them. *Advice* is about speed, and a cell gives one piece of it. Outside of cells, advice is not limited.
 """
 
 from __future__ import annotations

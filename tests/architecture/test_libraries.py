@@ -73,6 +73,7 @@ MAY_NAME = {
     "workflow.steps.wrappers",  # below the adapters; it names the wrapper that scikit-learn gives to joblib
     "support.global_generators",  # below the adapters; it names the global generators
     "cells.reading.objects",  # It recognizes arrays and tables, for reading cells.
+    *("engine.items.reach", "engine.items.fan_outs"),  # They recognize the arrays, tables and groups among items.
     "stages.seeds",  # It asks NumPy and pandas for their public names.
     "values.comparing.equal_tables",  # It calls the adapter of pandas.
     "values.comparing.data_copies",  # It has the libraries whose objects keep their state in themselves.

@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from mpreg_lab.effects import Effect
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.system.paths import is_never_data
 
 from .library_calls import Act, LibraryCall
 from .objects import Trait, Value, has
@@ -84,7 +85,7 @@ def changes_of_command(command: str) -> Iterator[FileChange]:
     for effect, pattern in (Effect.APPENDED, _APPENDS), (Effect.REPLACED, _REPLACES), (Effect.REPLACED, _COPIES):
         for path in pattern.findall(command):
             is_file = GAP in path or "/" in path or files_in([path])
-            if is_file and not path.startswith("/dev/"):
+            if is_file and not is_never_data(path):
                 address = _address(re.sub(r"\$\{?\w+\}?", GAP, path))
                 yield FileChange(effect, address)
     if _REMOVES.search(command):

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from types import FunctionType
 from typing import Any, NamedTuple
 
-from mpreg_lab.libraries import conventions
+from mpreg_lab.libraries.calls import Certainty, change_by_method
 
 from .objects import definition_of
 from .scopes import Definition
@@ -445,7 +445,8 @@ def _sees_order(node: ast.AST, loop: ast.For) -> bool:
             return _has_text_of(value, members)
         case ast.Expr(ast.Call(function)):
             name = name_of(function)
-            return name not in (*_SHOW, *_KEEP_POSITIONS, "sleep") and not conventions.changes_container(name)
+            only_collects = change_by_method(name).is_of_items(Certainty.UNLIKELY)
+            return name not in (*_SHOW, *_KEEP_POSITIONS, "sleep") and not only_collects
     return False
 
 

@@ -62,7 +62,7 @@ from .export import to_notation as to_notation
 from .joined_items import joined_items
 from .outcome import Outcome
 from .passing import is_only_passed
-from .resuming import can_leave_to_notebook
+from .resuming import OF_ITEMS, can_leave_to_notebook
 from .set_orders import SetOrders
 from .statements import free_name, items_of
 from .syntax import (
@@ -692,7 +692,7 @@ class _Evaluation:
     def _leave(self, made: _LineSteps, cause: str) -> _LineSteps:
         """Add a failing step for a loop that the notebook must run, or for a line below it."""
         line = made.line
-        error = UnserialisableArgumentError(f"the code that makes the items {cause}", step=line.name)
+        error = UnserialisableArgumentError(f"{OF_ITEMS} {cause}", step=line.name)
         function = failing_with(error, line.text)
         needs = () if self._left is None else (self._left,)
         step = self._add(made, line.name, SENT_FUNCTION, (function, *needs), {}, {"cache": False})

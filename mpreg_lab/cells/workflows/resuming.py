@@ -10,13 +10,16 @@ The notebook also runs a line whose step is doubted, and those that have used it
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from mpreg_lab.cells.reading.library_calls import Act
 
 from .damage import Damage, Doubt
 from .uses import Use, Uses
+
+OF_ITEMS = "the code that makes the items"
+"""Begins the error of a step that stands for a loop which the notebook must run."""
 
 
 class Progress(NamedTuple):
@@ -28,6 +31,7 @@ class Progress(NamedTuple):
         unsent: The groups with a value that cannot be sent.
         too_long: The fan-outs with too many items.
         damage: What doubts have made invalid. None: nothing.
+        left_loops: Why the notebook must run the loop of a group.
     """
 
     done: Collection[int]
@@ -35,6 +39,7 @@ class Progress(NamedTuple):
     unsent: Collection[int]
     too_long: Collection[int]
     damage: Damage | None
+    left_loops: Mapping[int | None, str]
 
 
 class Rest(NamedTuple):
@@ -116,6 +121,8 @@ def _reason(here: Sequence[Use], progress: Progress) -> str:
     first, damage = here[0], progress.damage
     if damage is not None and first.group in damage.lost:
         return f"line {damage.doubted_line} must run once more, because {damage.doubt.reason}"
+    if first.group in progress.left_loops:
+        return f"in line {first.line}, {progress.left_loops[first.group]}"
     if first.group in progress.started:
         return f"line {first.line} must run once more, because its value cannot be sent from the node"
     return f"line {first.line} has an argument that cannot be sent to a node"

@@ -12,12 +12,18 @@ from .uses import lines_of_step
 
 _OF_ANY_LINE = (NoticeKind.REPEATED_DRAWS, NoticeKind.COMPARED_COPY, NoticeKind.CHANGED_PROCESS)
 """These are wrong even for items that the user has declared independent."""
-_OF_PLAIN_LINES = (NoticeKind.INCOMPLETE_COPY, NoticeKind.SHARED_GENERATORS, NoticeKind.SHARED_CONNECTION)
+_OF_PLAIN_LINES = (
+    NoticeKind.INCOMPLETE_COPY,
+    NoticeKind.UNCOPIED_TASKS,
+    NoticeKind.SHARED_GENERATORS,
+    NoticeKind.SHARED_CONNECTION,
+)
 _REASONS = {
     NoticeKind.REPEATED_DRAWS: "its steps have drawn from copies of a random generator",
     NoticeKind.COMPARED_COPY: "its step has compared a copy with the original",
     NoticeKind.CHANGED_PROCESS: "steps have disturbed each other in one process",
     NoticeKind.INCOMPLETE_COPY: "its step has lacked something that the notebook has",
+    NoticeKind.UNCOPIED_TASKS: "the tasks of joblib have shared an object in its step",
     NoticeKind.SHARED_GENERATORS: "its steps have not followed a seed",
     NoticeKind.SHARED_CONNECTION: "steps have used one connection at the same time",
 }

@@ -220,7 +220,7 @@ class SavedRun:
 
     @property
     def notices(self) -> tuple[Notice, ...]:
-        """The warnings that results may differ from plain Python's, each with a `kind` and a `text`."""
+        """The warnings about its results, each with a `kind` and a `text`."""
         return notices_of(self._still)
 
     def _complete_notices(self) -> None:

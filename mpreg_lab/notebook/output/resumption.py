@@ -11,7 +11,7 @@ from typing import Any, TextIO, cast
 from mpreg_lab import runtime
 from mpreg_lab.cells.workflows.damage import Damage, Doubt
 from mpreg_lab.cells.workflows.outcome import Outcome
-from mpreg_lab.cells.workflows.resuming import Progress, Rest, can_leave_to_notebook, rest_of
+from mpreg_lab.cells.workflows.resuming import OF_ITEMS, Progress, Rest, can_leave_to_notebook, rest_of
 from mpreg_lab.cells.workflows.uses import Uses
 from mpreg_lab.client.arguments import check_arguments
 from mpreg_lab.client.runs.run import Run
@@ -204,7 +204,9 @@ class Resumption:
             if use.group in unsent or use.group not in done:
                 wanted |= use.mentions
         started = [step for step in run.record.steps.values() if step.attempts and _kind_of(step) not in _NOT_STARTED]
-        return Progress(done, done | _groups_of(started, uses), unsent, too_long, self.damage)
+        causes = {uses.group_of(step.name): step.failure.message for step in failures if step.failure is not None}
+        left_loops = {group: text for group, text in causes.items() if text.startswith(OF_ITEMS)}
+        return Progress(done, done | _groups_of(started, uses), unsent, too_long, self.damage, left_loops)
 
 
 def may_resume(step: StepRecord) -> bool:

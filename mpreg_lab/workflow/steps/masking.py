@@ -249,7 +249,8 @@ class Mask:
     @cached_property
     def _holders(self) -> dict[str, Held]:
         """A variable for each text. A list comes first, because the variable of a loop keeps its last item."""
-        return {held.text: held for held in sorted(self._held[::-1], key=lambda held: held.is_item) if held.text}
+        last_first = self._held[::-1]
+        return {held.text: held for held in sorted(last_first, key=lambda held: held.is_item) if held.text}
 
     def _holder_of(self, text: str) -> str:
         """Return the variable that has a text. Empty: there is none, or it is an item that the code lists."""

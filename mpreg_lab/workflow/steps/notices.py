@@ -21,6 +21,7 @@ class NoticeKind(StrEnum):
     COMPARED_COPY = "compared copy"
     SHARED_VALUE = "shared value"
     SHARED_CONNECTION = "shared connection"
+    UNCOPIED_TASKS = "uncopied tasks"
     INCOMPLETE_COPY = "incomplete copy"
     CHANGED_PROCESS = "changed process"
     NOT_CACHED = "not cached"
@@ -53,6 +54,7 @@ _DOUBTS = frozenset(
         *(NoticeKind.REPEATED_DRAWS, NoticeKind.SHARED_GENERATORS),
         *(NoticeKind.COMPARED_COPY, NoticeKind.SHARED_VALUE, NoticeKind.SHARED_CONNECTION, NoticeKind.INCOMPLETE_COPY),
         *(NoticeKind.LOST_CHANGE, NoticeKind.SHARED_FILE, NoticeKind.CODE, NoticeKind.ASSIGNMENT),
+        NoticeKind.UNCOPIED_TASKS,
     )
 )
 REPEATED_CALLS = "repeated calls"
@@ -85,7 +87,7 @@ class Notice(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_doubt(self) -> bool:
-        """Whether it says that a result may differ from plain Python's."""
+        """Whether it concerns a result."""
         return self.kind in _DOUBTS
 
     @property

@@ -54,12 +54,10 @@ def notebook(tmp_path_factory):
         ("only_reading()", ""),
     ],
 )
-def test_tasks_that_get_no_copies_in_a_cached_step_warn_if_they_change_something(notebook, call, changed):
+def test_tasks_that_get_no_copies_in_a_cached_step_run_again_if_they_change_something(notebook, call, changed):
     notebook.begin(TASKS)
 
-    for _ in range(2):  # The hit has the warning too.
-        notebook.run(f"%%mpreg_workflow --assign --cache -o run\nfound = {call}")
+    seen = notebook.run(f"%%mpreg_workflow --assign --cache -o run\nfound = {call}")
 
-        assert notebook.shell.user_ns["found"] == 3
-        texts = [notice.text for notice in notebook.shell.user_ns["run"].notices if "joblib" in notice.text]
-        assert [f"changed {changed!r}" in text for text in texts] == [True] * bool(changed)
+    assert notebook.shell.user_ns["found"] == 3
+    assert ("the tasks of joblib have shared an object" in seen.printed + seen.said) == bool(changed)
