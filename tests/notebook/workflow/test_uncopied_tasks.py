@@ -59,5 +59,5 @@ def test_tasks_that_get_no_copies_in_a_cached_step_run_again_if_they_change_some
 
     seen = notebook.run(f"%%mpreg_workflow --assign --cache -o run\nfound = {call}")
 
-    assert notebook.shell.user_ns["found"] == 3
+    assert notebook.shell.user_ns["found"] == notebook.shell.ev(call)
     assert ("the tasks of joblib have shared an object" in seen.printed + seen.said) == bool(changed)

@@ -13,10 +13,11 @@ from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple
 
+from mpreg_lab.cells import loop_reasons
 from mpreg_lab.cells.reading.library_calls import Act, LibraryCall
 from mpreg_lab.cells.reading.objects import Place, Value
 from mpreg_lab.cells.reading.places import argument, may_append
-from mpreg_lab.cells.reading.survey import Facts, Surveyor
+from mpreg_lab.cells.reading.survey import FILES, Facts, Surveyor
 from mpreg_lab.cells.reading.texts import GAP, text_of
 from mpreg_lab.cells.reading.trees import at
 from mpreg_lab.engine.tracking.watch import are_observed
@@ -93,6 +94,9 @@ def ordered_effect(loop: ast.For, work: Sequence[ast.AST], variables: Mapping[st
     # A request whose reply is used asks something, as that to a language model does.
     if rules.keeps_requests and Place.SERVICE in places and any(isinstance(each, ast.Expr) for each in work):
         return Reason(0, "writes to a service", Cause.DEPENDENT)
+    of_files = facts.side_effects.get(FILES)
+    if rules.keeps_requests and of_files is not None and of_files.cause is loop_reasons.Cause.LOGS_TO_FILE:
+        return Reason(0, "logs to a file, whose lines keep their order", Cause.FILES)
     # Otherwise, the journal finds out whether the file is really shared.
     is_strict = rules.keeps_requests or rules.has_unseen_writers or bool(facts.effects.accesses)
     text = _file_of_program(commands, whole) or _shared_file(facts, is_strict=is_strict)
