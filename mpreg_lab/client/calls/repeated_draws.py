@@ -44,20 +44,23 @@ class PassedGenerators:
             forgets_equal: Whether a new generator begins anew, as when a cell with a seed is executed again.
         """
         found = [each for each in objects_near(arguments) if is_generator_class(type(each))]
-        # A node sees the part of NumPy's generator that has the state.
-        for generator in {id(part): part for each in found for part in [getattr(each, "bit_generator", each)]}.values():
+        by_state: dict[str, list[Any]] = {}
+        for each in found:
+            part = getattr(each, "bit_generator", each)  # A node sees the part of NumPy's generator that has the state.
+            by_state.setdefault(name_of_state(part), []).append(part)
+        for state, generators in by_state.items():
             if len(self._passed) > _MOST_KNOWN:
                 self._passed.clear()
                 self.repeated.clear()
-            state = name_of_state(generator)
             equal = self._passed.setdefault(state, [])
-            if any(each is generator for each in equal):
+            # A call can get its own copy beside the original, as each fit of `GridSearchCV` does.
+            if set(map(id, equal)).issuperset(map(id, generators)):
                 self.repeated.add(state)
                 continue
             if forgets_equal:
                 equal.clear()
                 self.repeated.discard(state)
-            equal.append(generator)
+            equal += generators
         return bool(found)
 
     def note_items(self, calls: Iterable[Iterable[Any]]) -> None:

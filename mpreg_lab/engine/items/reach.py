@@ -102,9 +102,9 @@ def _has_attributes(value: Any) -> bool:
 
 
 def has_identity(value: Any) -> bool:
-    """Whether a value is an object of the user that is not equal to its copy."""
+    """Whether a value is an object of the user that is not equal to its copy. The member of an enum has no copies."""
     kind: Any = type(value)
-    return kind.__eq__ is object.__eq__ and not is_library(module_of(kind))
+    return kind.__eq__ is object.__eq__ and not issubclass(kind, Enum) and not is_library(module_of(kind))
 
 
 def _is_found_by_identity(key: Any) -> bool:

@@ -295,6 +295,7 @@ class LoopExecution:
                 yield self._first_in_notebook(items)
                 reason = prepared.changed_here(has_run_work=True)
             elif reason is None and is_untried and not self._options.always:
+                source.begin()  # A change that is only noticed at the second item comes too late for the first.
                 first = list(islice(items, 1))
                 is_costly = not self.planner.can_afford(first)
                 items = chain(iter(first), items)

@@ -1,5 +1,6 @@
 """Calls that would disturb each other, or whose copies would give a wrong value, raise or run in order."""
 
+import copy
 import random
 import sqlite3
 from contextlib import closing
@@ -14,7 +15,7 @@ from mpreg_lab.errors import RunError
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 CODE = """
-import json, os, sqlite3, tempfile
+import enum, json, os, sqlite3, tempfile
 from pathlib import Path
 import numpy as np
 
@@ -29,6 +30,11 @@ seeded, points = {teams[1]}, dict.fromkeys(teams, 1)
 def is_seeded(team): return team in seeded
 def points_of(team): return points.get(team, 0)
 def all_points(team): return sum(points[other] for other in points)
+
+class Size(enum.Enum):
+    SMALL, LARGE = 1, 2
+prices = {Size.SMALL: 3, Size.LARGE: 5}
+def price_of(size): return prices[size]
 
 def folder(_): return {"folder": tempfile.TemporaryDirectory()}
 def inside(_):
@@ -103,6 +109,17 @@ def test_generators_with_one_seed_may_draw_equal_numbers(loop, names):
     generators = [np.random.default_rng(5) for _ in range(4)]
 
     assert loop(names["draw_from"], generators) == [np.random.default_rng(5).random()] * 4
+
+
+def test_a_call_may_draw_from_its_own_copy_of_a_shared_generator(loop, names):
+    original = np.random.RandomState(5)
+    items = [{"original": original, "rng": copy.deepcopy(original)} for _ in range(4)]
+
+    assert loop(names["draw_in"], items) == [np.random.RandomState(5).random()] * 4
+
+
+def test_the_member_of_an_enum_is_found_in_a_dict(loop, names):
+    assert loop(names["price_of"], list(names["Size"])) == [3, 5]
 
 
 @pytest.mark.parametrize("function", ["is_seeded", "points_of"])

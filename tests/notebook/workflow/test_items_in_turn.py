@@ -43,6 +43,14 @@ def test_each_item_has_the_state_of_its_turn(notebook, cell, source, function):
     assert found == in_plain_python(source, function)
 
 
+def test_a_loop_that_begins_on_nodes_notices_a_setting_at_its_first_item(notebook, monkeypatch):
+    planner = "mpreg_lab.parallel_loops.runtime.planning.planner.Planner"
+    monkeypatch.setattr(f"{planner}.begins_in_parallel", lambda self: self._prepare())
+    monkeypatch.setattr(f"{planner}.can_afford", lambda *_: True)
+
+    assert result_of(notebook, "%%mpreg_parallel\nout = [with_mode(item) for item in modes()]") == [*"abc"]
+
+
 @pytest.mark.parametrize(("source", "function"), COPIED.items())
 def test_a_line_with_options_has_a_step_for_each_copy(notebook, source, function):
     found = result_of(notebook, f"%%mpreg_workflow\nout = [{function}(item) | retries(1) for item in {source}()]")

@@ -59,8 +59,8 @@ class LazySource(ItemSource):
         return self._streams is not None and not are_standard(self._streams)
 
     def begin(self) -> None:
-        """Note the state of the shared variables and of the settings."""
-        self._watch = SourceWatch(self._shared, None if self._files is None else self.names)
+        """Note the state of the shared variables and of the settings, unless that has been done."""
+        self._watch = self._watch or SourceWatch(self._shared, None if self._files is None else self.names)
 
     def watching(self) -> AbstractContextManager[None]:
         """Return the context in which to read an item."""
