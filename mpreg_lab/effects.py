@@ -22,6 +22,8 @@ class Effect(StrEnum):
     REPLACED = "changed"
     """It has written a file from its beginning, or has removed a folder and made it again."""
     APPENDED = "appended"
+    LOGGED = "logged"
+    """It has appended with `os.open`, as logs for several processes do. Only the findings of steps tell that apart."""
     EXPORTED = "exported"
     """A loop that is one step has appended tables with the writer of a library, such as `to_csv`."""
     UPDATED = "updated"
@@ -67,6 +69,7 @@ POLICY = {
     Effect.MADE: Rule(Hit.WHILE_IT_EXISTS, can_repeat=False, can_share=True),
     Effect.REPLACED: Rule(Hit.WHILE_UNCHANGED, can_repeat=True, can_share=False),
     Effect.APPENDED: Rule(Hit.WHILE_CONTAINED, can_repeat=False, can_share=True),
+    Effect.LOGGED: Rule(Hit.WHILE_CONTAINED, can_repeat=False, can_share=True),
     Effect.EXPORTED: Rule(Hit.NEVER, can_repeat=False, can_share=True),
     Effect.UPDATED: Rule(Hit.NEVER, can_repeat=False, can_share=False),
     Effect.REMOVED: Rule(Hit.WHILE_GONE, can_repeat=False, can_share=False),

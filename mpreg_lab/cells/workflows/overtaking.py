@@ -26,6 +26,8 @@ from .uses import Use, Uses, lines_of_step, subject_for
 _MOST_PATTERNS = 20
 """Each item can have a pattern of its own, and comparing all with all files would take long."""
 _READ = frozenset([Effect.READ])
+_SHARED = _READ, frozenset([Effect.LOGGED])
+"""The uses of a file that need no order."""
 Files = dict[str, set[Effect]]
 """How a step has used each path."""
 
@@ -52,7 +54,7 @@ class _Visit:
         # The times of two nodes are estimates, which a late message shifts.
         has_one_clock = len(self.nodes | earlier.nodes) == 1
         is_early = self.started_s < earlier.ended_s or (not has_one_clock and self.sent_s < earlier.known_s)
-        if is_early and earlier.how | self.how != _READ:
+        if is_early and earlier.how | self.how not in _SHARED:
             return True
         # A hit has found the file as it needs it, but the earlier line has changed it afterwards.
         has_changed = not all(POLICY[effect].can_share for effect in earlier.how)
@@ -166,7 +168,7 @@ def _file_between_stages(
         how = {use for name in names for use in files[name][path]}
         if how == _READ and files.get(rest, {}).get(path, how) != how:
             return path
-        if how == _READ:
+        if how in _SHARED:
             continue
         for first, second in combinations(names, 2):
             only_read = files[first][path] | files[second][path] == _READ
@@ -199,7 +201,7 @@ def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], rec
                 users.setdefault(path, set()).add(name.removeprefix(fan_out))
                 how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
-    for path in sorted(path for path in users if how[path] != _READ):
+    for path in sorted(path for path in users if how[path] not in _SHARED):
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) < 2:
             continue

@@ -249,7 +249,8 @@ class CallFuture(Future[Result]):
         if run.was_cancelled(row.key):
             self.cancel()
         else:
-            self.end(None if run.replaces(row.key) else run.error_of(row.key) or error)
+            own = None if run.replaces(row.key) else run.error_of(row.key)
+            self.end(error if own is None else own)
 
     @uninterrupted  # Otherwise, it could count as done without notifying those that wait for it.
     def end(self, error: Exception | None) -> None:

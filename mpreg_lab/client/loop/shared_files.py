@@ -79,13 +79,13 @@ class SharedFiles:
         if use.first != call:
             use.first = None
         use.effects.add(effect)
-        if effect not in (Effect.READ, Effect.APPENDED, Effect.DATABASE):
+        if effect not in (Effect.READ, Effect.APPENDED, Effect.LOGGED, Effect.DATABASE):
             use.writers.add(call)
         # A database orders its transactions itself. Whether these depend on each other shows only in the code.
         if use.first is not None or not is_race(use.effects - {Effect.DATABASE}):
             return False
         self.has_race = True
-        if self._slots == 1 or any(map(_LOCKS.fullmatch, self._names)):
+        if self._slots == 1 or Effect.LOGGED in use.effects or any(map(_LOCKS.fullmatch, self._names)):
             return False
         is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= self._slots
         return not is_made_once or _TESTS.isdisjoint(self._names)

@@ -28,7 +28,8 @@ _makes_directories: dict[tuple[RunId, CodeType | type], bool] = {}
 
 def watch_temporary_results(work: Work, called: Called) -> Watch | None:
     """Return a watch for the results of a function. None: its code does not name `TemporaryDirectory`."""
-    if work.copies != "all":
+    # The variables of a cell outlast its run.
+    if work.copies != "all" or (work.is_for_steps and not work.asked):
         return None
     function = user_function(called.function)
     key = work.run, function.__code__ if type(function) is FunctionType else type(function)

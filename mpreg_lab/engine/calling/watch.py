@@ -73,6 +73,7 @@ class Work(msgspec.Struct):
         seeds: None: seeds do not end with their work in this process.
         originals: Returns the function and the arguments of which the call has copies. None: they are not compared.
         is_first: Whether it is the first call of its run.
+        is_for_steps: Whether its node keeps the result for the other steps of a workflow.
     """
 
     run: RunId
@@ -86,6 +87,7 @@ class Work(msgspec.Struct):
     ownership: Ownership | None = None
     originals: Callable[[], tuple[Any, Sequence[Any]]] | None = None
     is_first: bool = False
+    is_for_steps: bool = False
 
 
 class Called(msgspec.Struct):

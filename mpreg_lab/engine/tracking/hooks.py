@@ -383,7 +383,7 @@ def _on_module(ledger: Observer, origin: Origin, code: CodeType) -> None:
     ledger.read(code.co_filename, own=origin.own)
 
 
-def _on_open(ledger: Observer, origin: Origin, file: Any, _mode: object, flags: int) -> None:
+def _on_open(ledger: Observer, origin: Origin, file: Any, mode: object, flags: int) -> None:
     path, access = path_of(file), flags & (os.O_WRONLY | os.O_RDWR)
     if not origin.through.isdisjoint(("rmtree", "logging")) or os.path.isdir(path):
         return
@@ -395,6 +395,8 @@ def _on_open(ledger: Observer, origin: Origin, file: Any, _mode: object, flags: 
         ledger.read(path, own=own)
     if "touch" in origin.through:
         ledger.touch(path, own=own)
+    elif access and is_append and mode is None:
+        ledger.log(path, own=own)
     elif access:
         ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)
 

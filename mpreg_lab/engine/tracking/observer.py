@@ -153,6 +153,10 @@ class Observer:
             earlier = Effect.READ
         self._changed[name] = net_effect(earlier, effect)
 
+    def log(self, path: str, *, own: bool = False) -> None:
+        """Note that `os.open` has opened a file for appending."""
+        self.change(path, Effect.APPENDED, own=own)
+
     def touch(self, path: str, *, own: bool = False) -> None:
         """Note that `Path.touch` creates a file. Like an append, that keeps the rows of other calls."""
         self.change(path, Effect.APPENDED, own=own)

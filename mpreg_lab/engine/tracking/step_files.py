@@ -74,6 +74,9 @@ class StepFiles(Observer):
             self._listed.add(name + os.sep if aspect == "names" else name)
         return ()
 
+    def log(self, path: str, *, own: bool = False) -> None:
+        self.change(path, Effect.LOGGED, own=own)
+
     def knows_all_about(self, path: str) -> bool:
         return False
 

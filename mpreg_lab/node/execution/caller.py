@@ -320,6 +320,7 @@ class Caller:
             is_of_loop=loop is not None,
             has_function_of_loop=loop is not None and loop.function is not None,
             seeds=job.seeds,
+            is_for_steps=(call.is_kept or call.is_temporary) and not call.submitted and loop is None,
         )
 
     def enter(self, job: Job, call: Call, printed: Printed, function: Function | None = None) -> Context:

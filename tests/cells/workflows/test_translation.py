@@ -934,7 +934,7 @@ def test_an_assigned_view_of_a_result_is_a_view_in_later_cells(cluster, notebook
     expected = execute(f"{text}\nv[0] = 7", dict(notebook))
     script = script_of(text, notebook, assigns=True)
 
-    found, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+    found, _, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
     found["v"][0] = 7
 
     assert {name: repr(value) for name, value in found.items()} == {name: repr(expected[name]) for name in found}
@@ -946,10 +946,10 @@ def test_a_view_that_cannot_be_taken_again_is_named(cluster, notebook, lines):
     execute("count = 2\ndef head(values): return values[:2]", notebook)
     script = script_of(f"a = np.arange(4)\n{lines}", notebook, assigns=True)
 
-    found, _, (message,) = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+    found, _, _, (apart,) = script.outcome.variables(cluster.run(script.workflow).__getitem__)
 
     assert found["v"].tolist() == [0, 1]
-    assert message.startswith("line 2: 'v' may be a view of 'a'")
+    assert apart.text.startswith("line 2: 'v' may be a view of 'a'")
 
 
 @pytest.mark.parametrize(
@@ -1063,7 +1063,7 @@ def test_an_array_with_other_items_is_not_taken_for_a_view(cluster, notebook):
     execute("def descend(start):\n    for _ in range(2):\n        start = start - 0.25\n    return start", notebook)
     script = script_of("a = np.ones(3)\nv = descend(a)", notebook, assigns=True)
 
-    found, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
+    found, _, _, messages = script.outcome.variables(cluster.run(script.workflow).__getitem__)
 
     assert (found["v"].tolist(), messages) == ([0.5] * 3, [])
 

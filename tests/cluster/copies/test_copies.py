@@ -15,8 +15,7 @@ import joblib
 import numpy as np
 import pytest
 
-from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.errors import RunError
+from mpreg_lab import LocalCluster, Ref, RunError, Step, Workflow
 from mpreg_lab.values.copies.differences import CopyWarning
 
 
@@ -242,12 +241,12 @@ def test_the_seed_of_an_import_is_observed_however_it_is_set(tmp_path, monkeypat
             assert warned(name, "seed") + warned(name, "rand") == [], name
 
 
-def test_a_loop_with_one_item_for_each_node_gets_the_warning():
+def test_a_loop_with_one_item_for_each_node_raises_for_repeated_numbers():
     function = run_cell(GENERATORS)["with_closure"](random.Random(1))
     with LocalCluster(2, processes=True, slots=1) as cluster:
-        texts = warnings_of(lambda: [list(cluster.map(function, range(2))) for _ in range(2)])
-
-    assert len(texts) == 2
+        for _ in range(2):
+            with pytest.raises(RunError, match="same random numbers"):
+                list(cluster.map(function, range(2)))
 
 
 def test_generators_whose_draws_do_not_repeat_cause_no_warning(processes):

@@ -11,10 +11,9 @@ import pandas as pd
 import pytest
 
 import mpreg_lab
-from mpreg_lab import DaskCluster, LocalCluster, Step, Workflow, current_step, parse_workflow
+from mpreg_lab import DaskCluster, LocalCluster, RunError, Step, Workflow, current_step, parse_workflow
 from mpreg_lab.engine.settings import seeds as seeding
 from mpreg_lab.engine.settings.seeds import Seed
-from mpreg_lab.values.copies.reducers import CopyWarning
 from tests.promises.entrances import ENTRANCES, MAGICS
 
 COUNT = 300
@@ -321,9 +320,9 @@ def test_a_loop_with_a_seed_is_not_told_to_get_one(threads):
     def use(generator):
         return generator.random()
 
-    with pytest.warns(CopyWarning) as caught:
+    with pytest.raises(RunError) as raised:
         list(threads.options(seed=1).map(use, [random.Random(1)] * 4))
 
-    (text,) = [str(each.message) for each in caught if each.category is CopyWarning]
+    text = str(raised.value)
     assert "current_step().seed" in text
     assert "a seed=" not in text
