@@ -58,7 +58,7 @@ class CallFuture(Future[Result]):
     """The cluster, while only it has the result."""
     _fetch_error: Exception | None = None
     """Why the result could not be fetched before the cluster ended."""
-    generators: PassedGenerators | None = None
+    _generators: PassedGenerators | None = None
     _callbacks_done: runtime.Event | None = None
     _after_callbacks: Callable[[], object] | None = None
 
@@ -242,8 +242,8 @@ class CallFuture(Future[Result]):
         run = _run_of(row)
         error = None
         if printed := run.table.printed.get(row.key):
-            if self.generators is not None:
-                error = _draws.setdefault(run, Draws(self.generators)).error_for(printed)
+            if self._generators is not None:
+                error = _draws.setdefault(run, Draws(self._generators)).error_for(printed)
             deliver(printed, waits=False)  # Now, because the result may never be requested.
             self.output = [terminal.without_repeats(printed, _notes.setdefault(run, set()))]
         if run.was_cancelled(row.key):

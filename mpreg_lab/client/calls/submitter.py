@@ -211,7 +211,7 @@ class Submitter:
             kwargs = {key: functions.kept_argument(value) for key, value in kwargs.items()}
         name = function if isinstance(function, str) else name_of(function)
         future = CallFuture()
-        future.generators = self._generators
+        future._generators = self._generators
         try:
             if not self.aio._share_values and (kwargs or type(given) is not FunctionType or not are_plain(args)):
                 self._generators.note((given, *args, *kwargs.values()), forgets_equal=True)

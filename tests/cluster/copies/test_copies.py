@@ -246,7 +246,7 @@ def test_a_loop_with_one_item_for_each_node_raises_for_repeated_numbers():
     with LocalCluster(2, processes=True, slots=1) as cluster:
         for _ in range(2):
             with pytest.raises(RunError, match="same random numbers"):
-                list(cluster.map(function, range(2)))
+                warnings_of(lambda: list(cluster.map(function, range(2))))
 
 
 def test_generators_whose_draws_do_not_repeat_cause_no_warning(processes):
