@@ -19,12 +19,13 @@ def test_the_recipe_pays_once_for_each_text_also_after_a_restart(tmp_path):
 
     with PaidService(pause_at="broken") as service:
         settings = {"SERVICE_URL": service.url, "SERVICE_KEY": "made-up", "MPREG_STORE": "answers", "no_proxy": "*"}
-        for _ in range(2):
+        for is_repeated in False, True:
             command = [sys.executable, "-c", program]
             done = subprocess.run(
                 command, cwd=tmp_path, env=os.environ | settings, capture_output=True, text=True, check=False
             )
-            assert (done.stdout, done.stderr) == ("['GREAT', 'BROKEN', 'CHEAP'] classify[1]\n", "")
+            assert done.stdout == "['GREAT', 'BROKEN', 'CHEAP'] classify[1]\n"
+            assert ["(the network)" in line for line in done.stderr.splitlines()] == [True] * is_repeated
             bills.append(sorted(service.billed))
             service.billed.clear()
 

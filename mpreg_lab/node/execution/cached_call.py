@@ -56,7 +56,7 @@ from mpreg_lab.workflow.steps.blocks import WHOLE
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
-from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, encode, find, with_display_key, without_notices
+from mpreg_lab.workflow.steps.output_codec import DISPLAY_KEY, as_error, encode, find, with_display_key, without_notices
 from mpreg_lab.workflow.steps.text import whole
 from mpreg_lab.workflow.steps.whole_calls import arguments_of
 
@@ -348,7 +348,7 @@ class CachedCall:
             self.output += encode(*map(_not_appended, Observed(about.files).appended))
         if NETWORK in about.untracked and not self._is_line() and not self._caching.only:  # A cell has a header.
             is_first = _first_to_say(self._job.run, self._caching.batch, _OLD_REPLY).pop("first", False)
-            self.output += encode(_OLD_REPLY) if is_first else ""
+            self.output += as_error(encode(_OLD_REPLY)) if is_first else ""  # Scripts pipe their standard output.
         return found
 
     def _why_not_reused(self, untracked: Collection[str]) -> str:

@@ -206,7 +206,7 @@ def test_a_session_of_requests_is_cached_by_its_settings(processes, url, capsys)
 
     assert ask() == first
     assert ask(a="b").isdisjoint(first)
-    assert "not cached" not in capsys.readouterr().out
+    assert capsys.readouterr().out == ""
 
 
 def test_options_that_cannot_hold_are_refused(processes):

@@ -46,7 +46,8 @@ def test_each_condition_adds_or_removes_its_watches():
     usual = names("call")
 
     assert usual == {"ended_seeds", "seeding", "connections"}
-    assert names("call", has_copies=True) == usual | {"draws", "draws_after_imports", "variables", "locks"}
+    with_copies = {"draws", "draws_after_imports", "variables", "locks", "temporary_results"}
+    assert names("call", has_copies=True) == usual | with_copies
     assert names("call", has_seed=True) == {"connections"}
     assert names("call", has_seed=True, is_async=True) == {"ended_seeds", "seeding", "locks_in_arguments"}
 
