@@ -75,9 +75,15 @@ def requirements_of(distribution: Any, *, optional: bool) -> set[str]:
     }
 
 
-@functools.cache
 def all_distributions() -> dict[str, dict[str, Any]]:
     """Return the distributions of each package by their names. `packages_distributions` would take a second."""
+    folders = [folder for folder in map(Path, sys.path) if folder.name.endswith("-packages") and folder.is_dir()]
+    return _distributions_in(tuple([(folder, folder.stat().st_mtime_ns) for folder in folders]))
+
+
+@functools.lru_cache(1)
+def _distributions_in(_folders: object) -> dict[str, dict[str, Any]]:
+    """Read them again if the folders have changed, as after `%pip install`."""
     from importlib import metadata  # The import takes 20 ms.
 
     found: dict[str, dict[str, Any]] = defaultdict(dict)

@@ -121,6 +121,7 @@ def test_a_variable_of_a_statement_is_not_copied_and_later_lines_do_not_change_i
         return len(shell.user_ns["copies"])
 
     assert copies_for("") == copies_for("    a = b = c = box\n")
+    run(shell, "del Box.__reduce_ex__")  # Its count would be a race between the lines below.
     ran = cell(block.format("n = grown([*box])\nbox.append(3)\nm = len(box)"), "")
     assert (ran["box (1)"], ran["box"], ran["n"]) == ([1], [1, 3], 2)
 
