@@ -4,6 +4,7 @@ table[list(set(table.columns) - {"target"})]    # Each process has its own hashe
 hash(name) % 10
 [kind() for kind in Model.__subclasses__()]     # A node has only the classes that it has received.
 rate.cache_clear()                              # The notebook and the other nodes keep their values.
+Workspace()                                     # Its `__del__` would remove the files while the notebook has a copy.
 """
 
 from __future__ import annotations
@@ -13,6 +14,7 @@ import os
 import sys
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
+from inspect import getattr_static
 from types import FunctionType
 from typing import Any, NamedTuple
 
@@ -22,6 +24,7 @@ from .set_flow import OrderedUse, definition_of_function, name_of
 from .text_flow import TextFlow
 
 _NAMES = frozenset(("hash", "__subclasses__", "cache_clear"))
+_REMOVE = frozenset(("rmtree", "remove", "unlink", "rmdir", "cleanup"))
 
 
 class ProcessUse(NamedTuple):
@@ -79,6 +82,18 @@ class ProcessUses:
             if not _NAMES.isdisjoint(name_of(node) for node in nodes if isinstance(node, ast.Name | ast.Attribute)):
                 yield from self._in_tree(tree, nodes)
 
+    def of_owners(self) -> Iterator[ProcessUse]:
+        """Yield the calls that make an object whose `__del__` removes files."""
+        owners = {each.name for each in self._work if isinstance(each, ast.ClassDef) and _removes_at_end(each)}
+        for function in self._functions:
+            if function.__name__ == "__del__" and not _REMOVE.isdisjoint(function.__code__.co_names):
+                classes = ((name, value) for name, value in self._namespace.items() if issubclass(type(value), type))
+                owners |= {name for name, kind in classes if getattr_static(kind, "__del__", None) is function}
+        for tree in (*self._work, *filter(None, map(definition_of_function, self._functions))) if owners else ():
+            for node in ast.walk(tree):
+                if isinstance(node, ast.Call) and (name := name_of(node.func)) in owners:
+                    yield ProcessUse(node, f"makes a {name}, whose __del__ would remove its files on a node")
+
     def _in_bytecode(self, function: FunctionType) -> Iterator[ProcessUse]:
         """Read the names of a function without source as if they were its body."""
         names = mentions(function.__code__)
@@ -112,6 +127,12 @@ class ProcessUses:
                     # A function that fills the cache too only manages its own memory.
                     if not isinstance(tree, ast.FunctionDef) or name_of(cached) not in map(name_of, calls):
                         yield ProcessUse(node, "calls cache_clear(), which must reach the notebook and all nodes")
+
+
+def _removes_at_end(definition: ast.ClassDef) -> bool:
+    methods = [each for each in definition.body if isinstance(each, ast.FunctionDef) and each.name == "__del__"]
+    calls = (node for each in methods for node in ast.walk(each) if isinstance(node, ast.Call))
+    return any(name_of(call.func) in _REMOVE for call in calls)
 
 
 def use_of_set(use: OrderedUse, *, can_refuse: bool) -> ProcessUse:

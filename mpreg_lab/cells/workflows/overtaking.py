@@ -190,7 +190,7 @@ def _has_overtaken(record: RunRecord, later: StepName, earlier: StepName) -> boo
 
 
 def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], record: RunRecord) -> str:
-    """Return a file that one item has changed and another has used, unless they only appended in turn. Or else ""."""
+    """Return a file that one item has changed and another has used, unless they have done so in turn. Or else ""."""
     users: dict[str, set[str]] = {}
     how: dict[str, set[Effect]] = {}
     for name, of_step in files.items():
@@ -201,15 +201,33 @@ def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], rec
                 users.setdefault(path, set()).add(name.removeprefix(fan_out))
                 how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
+    count = len(set[str]().union(*users.values()))
     for path in sorted(path for path in users if how[path] not in _SHARED):
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) < 2:
             continue
         steps = [StepName(name) for name in files if path in files[name] and line_of(name) in fan_outs]
         steps.sort(key=_turn)
-        if how[path] != {Effect.APPENDED} or any(_has_overtaken(record, *pair[::-1]) for pair in pairwise(steps)):
+        if how[path] == {Effect.APPENDED}:
+            if any(_has_overtaken(record, *pair[::-1]) for pair in pairwise(steps)):
+                return path
+            continue
+        # Some items can have one key, or one process. If all use a file, or several fill it, their turns are luck.
+        is_meant = len(users[path]) < count and sum(Effect.REPLACED in files[name][path] for name in steps) <= 1
+        if seekers or not is_meant or not all(_has_followed(record, *pair) for pair in pairwise(steps)):
             return path
     return ""
+
+
+def _has_followed(record: RunRecord, earlier: StepName, later: StepName) -> bool:
+    """Whether one clock shows that a step has started after another had ended."""
+    first, second = record.steps[earlier], record.steps[later]
+    if {first.status, second.status} != {StepStatus.DONE} or first.earlier or second.earlier:
+        return False
+    ended_s, started_s = (
+        (first.ended_s, second.started_s) if first.node == second.node else (first.known_s, second.sent_s)
+    )
+    return ended_s is not None and started_s is not None and ended_s <= started_s
 
 
 def _matches(path: str, pattern: str) -> bool:

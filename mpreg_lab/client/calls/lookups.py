@@ -27,7 +27,9 @@ from mpreg_lab.workflow.steps.wrappers import name_of
 from .nearby import objects_near
 
 _METHODS = ("get", "index", "count")
-_COLLECTIONS = (set, frozenset, dict, list, tuple)
+_HASHED = (set, frozenset, dict)
+_COLLECTIONS = (*_HASHED, list, tuple)
+_Kinds = tuple[type, ...]
 
 
 def check_lookups(function: Any, calls: Iterable[Iterable[Any]]) -> None:
@@ -55,20 +57,23 @@ def _searched_by(function: Any) -> Iterator[tuple[str, Any]]:
     except Exception:  # noqa: BLE001  # It reads objects of the user.
         return
     for each in references:
-        for path in _searched_in(each.__code__) if type(each) is FunctionType else ():
+        for path, kinds in _searched_in(each.__code__) if type(each) is FunctionType else ():
             names = each.__code__.co_freevars
             free = {names[position]: value for position, value in state_of(each)[0].items()}
             if type(function) is MethodType and function.__func__ is each:
                 free[each.__code__.co_varnames[0]] = function.__self__
             collection = look_up(path, free if path.partition(".")[0] in free else each.__globals__)
-            if isinstance(collection, _COLLECTIONS):
+            if isinstance(collection, kinds):
                 yield path, collection
 
 
 @lru_cache(1024)
-def _searched_in(code: CodeType) -> tuple[str, ...]:
-    """Return `table` for `item in table`, `table[item]` and `table.get(item)`, if `item` is no variable of a loop."""
-    found = []
+def _searched_in(code: CodeType) -> tuple[tuple[str, _Kinds], ...]:
+    """Return `table` for `item in table`, `table[item]` and `table.get(item)`, if `item` is no variable of a loop.
+
+    Each comes with the collections for which that is a search. `nodes[item.parent]` only takes a position in a list.
+    """
+    found: list[tuple[str, _Kinds]] = []
     for inner in with_inner(code):
         steps = instructions(inner)
         of_loops = {then.argval for each, then in pairwise(steps) if each.opname == "FOR_ITER"}
@@ -82,11 +87,11 @@ def _searched_in(code: CodeType) -> tuple[str, ...]:
             after = steps[start + len(path) :]
             before = list(takewhile(lambda each: each.opname in ATTRIBUTE, reversed(steps[:start])))
             if after[0].opname == "CONTAINS_OP" and _is_given(steps[start - len(before) - 1], given):
-                found.append(".".join(path))
+                found.append((".".join(path), _COLLECTIONS))
             elif _is_given(after[0], given) and path[-1] in _METHODS and len(path) > 1:
-                found.append(".".join(path[:-1]))
+                found.append((".".join(path[:-1]), _COLLECTIONS))
             elif _is_given(after[0], given) and after[1 + len(_attributes(after[1:]))].opname == "BINARY_OP":
-                found.append(".".join(path))
+                found.append((".".join(path), _HASHED))
     return tuple(dict.fromkeys(found))
 
 

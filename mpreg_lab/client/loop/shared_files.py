@@ -1,7 +1,7 @@
 """Raises if the calls of a `map` share a file that one of them changes, such as a scratch file.
 
 Calls may make a missing file that all of them read, as with a download. Their code then tests whether it exists, and
-only the first call of each slot can write it.
+only the first call of each slot can write it. They may also reuse a scratch file that is named after their slot.
 """
 
 from __future__ import annotations
@@ -27,6 +27,8 @@ _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
 _TESTS = frozenset(("exists", "is_file", "isfile"))
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
+_OF_THREAD = frozenset(("get_ident", "get_native_id", "current_thread"))
+_OF_PROCESS = frozenset(("getpid", "current_process"))
 _OF_MAKING = {Effect.READ, Effect.REPLACED, Effect.REMOVED, Effect.MADE}
 """A download can be written under another name first."""
 
@@ -40,6 +42,7 @@ class _Use:
     first: _Call | None
     effects: set[Effect] = field(default_factory=set)
     writers: set[_Call] = field(default_factory=set)
+    nodes: set[str | None] = field(default_factory=set)
 
 
 class SharedFiles:
@@ -66,7 +69,7 @@ class SharedFiles:
         for key in keys:
             for findings in find(run.table.printed.get(key, ""), Findings):
                 for path, effect in findings.files:
-                    if self._is_disturbed(path, effect, (id(run), key)):
+                    if self._is_disturbed(path, effect, (id(run), key), run.table.node[key]):
                         return RunError(
                             f"the calls of {self._name!r} run in parallel, but one has changed "
                             f"{PurePath(path).name!r}, and another has used it. Give each call its own file, as "
@@ -74,21 +77,35 @@ class SharedFiles:
                         )
         return None
 
-    def _is_disturbed(self, path: str, effect: Effect, call: _Call) -> bool:
+    def _is_disturbed(self, path: str, effect: Effect, call: _Call, node: str | None) -> bool:
         use = self._uses.setdefault(path, _Use(call))
         if use.first != call:
             use.first = None
         use.effects.add(effect)
+        use.nodes.add(node)
         if effect not in (Effect.READ, Effect.APPENDED, Effect.LOGGED, Effect.DATABASE):
             use.writers.add(call)
         # A database orders its transactions itself. Whether these depend on each other shows only in the code.
         if use.first is not None or not is_race(use.effects - {Effect.DATABASE}):
+            return False
+        if self._belongs_to_slot(path, use):
             return False
         self.has_race = True
         if self._slots == 1 or Effect.LOGGED in use.effects or any(map(_LOCKS.fullmatch, self._names)):
             return False
         is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= self._slots
         return not is_made_once or _TESTS.isdisjoint(self._names)
+
+    def _belongs_to_slot(self, path: str, use: _Use) -> bool:
+        """Whether the calls write a file anew, and name it after a process or a thread that runs one at a time."""
+        if len(use.nodes) > 1 or Effect.READ in use.effects or not any(map(str.isdigit, path)):
+            return False
+        has_one_slot = use.nodes <= self._with_one_slot
+        return not _OF_THREAD.isdisjoint(self._names) or (has_one_slot and not _OF_PROCESS.isdisjoint(self._names))
+
+    @cached_property
+    def _with_one_slot(self) -> set[str]:
+        return {member.name for member in self._members() if member.slots == 1}
 
     @cached_property
     def _slots(self) -> int:

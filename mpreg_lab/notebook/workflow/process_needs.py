@@ -30,7 +30,7 @@ def process_needs(cell: Cell, text: str, namespace: Mapping[str, Any], *, on_thr
     unsent = None
     if not on_threads:
         process = ProcessUses([*here, *steps], variables, sets.functions)
-        uses += [*process.of_sets(sets.uses), *sets.in_steps(process.of_calls())]
+        uses += [*process.of_sets(sets.uses), *sets.in_steps([*process.of_calls(), *process.of_owners()])]
         unsent = UnsentState([*texts_of(namespace), text], variables, here)
     if not uses and (unsent is None or unsent.is_empty):
         return {}

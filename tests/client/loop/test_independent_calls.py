@@ -9,7 +9,7 @@ import joblib
 import numpy as np
 import pytest
 
-from mpreg_lab import LocalCluster
+from mpreg_lab import LocalCluster, parse_workflow
 from mpreg_lab.errors import RunError
 
 pytestmark = pytest.mark.filterwarnings("ignore")
@@ -30,6 +30,9 @@ seeded, points = {teams[1]}, dict.fromkeys(teams, 1)
 def is_seeded(team): return team in seeded
 def points_of(team): return points.get(team, 0)
 def all_points(team): return sum(points[other] for other in points)
+def rival_of_rival(team): return teams[team.rival].rival
+for position, team in enumerate(teams):
+    team.rival = position - 1
 
 class Size(enum.Enum):
     SMALL, LARGE = 1, 2
@@ -44,6 +47,15 @@ def inside(_):
 def scratch(number):
     Path(FOLDER, "scratch").write_text(str(number))
     return Path(FOLDER, "scratch").read_text()
+def own_scratch(number):
+    path = Path(FOLDER, f"scratch-{os.getpid()}")
+    path.write_text(str(number))
+    return path.read_text()
+def remembered(key):
+    path = Path(FOLDER, f"{key}.txt")
+    if not path.exists():
+        path.write_text(key * 2)
+    return path.read_text()
 def update(number):
     path = Path(FOLDER, "entries")
     old = path.read_text() if path.exists() else ""
@@ -132,6 +144,10 @@ def test_a_function_may_read_the_collection_of_its_item(loop, names):
     assert loop(names["all_points"], names["teams"]) == [4] * 4
 
 
+def test_an_attribute_of_an_item_may_be_a_position_in_the_list_of_items(loop, names):
+    assert loop(names["rival_of_rival"], names["teams"]) == [2, -1, 0, 1]
+
+
 def test_a_returned_temporary_directory_raises(loop, names):
     with pytest.raises(RunError, match="mkdtemp"):
         loop(names["folder"], range(2))
@@ -142,6 +158,18 @@ def test_a_returned_temporary_directory_raises(loop, names):
 def test_a_shared_file_raises(cluster, names, function):
     with pytest.raises(RunError, match="another has used it"):
         list(cluster.map(names[function], range(6)))
+
+
+def test_each_process_may_have_a_scratch_file(cluster, names):
+    assert list(cluster.map(names["own_scratch"], range(6))) == [*"012345"]
+
+
+def test_some_items_of_a_workflow_may_use_one_file_in_turn(names):
+    with LocalCluster(1, processes=True, slots=1) as alone:
+        alone.function(names["remembered"])
+        run = alone.run(parse_workflow("texts = [remembered(key) for key in ['a', 'b', 'a']]", names).workflow)
+
+        assert run["texts"] == ["aa", "bb", "aa"]
 
 
 def test_a_file_that_is_made_once_may_be_shared(cluster, names):

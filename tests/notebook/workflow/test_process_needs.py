@@ -98,6 +98,22 @@ def test_definitions_of_the_cell_and_lines_below_options_count_too(notebook, cel
     assert found == notebook.ev("found")
 
 
+@pytest.mark.parametrize("is_in_cell", [False, True])
+def test_a_result_that_removes_its_folder_belongs_to_the_notebook(notebook, is_in_cell):
+    definitions = (
+        "class Workspace:\n"
+        "    def __init__(self): self.folder, self.process = tempfile.mkdtemp(), os.getpid()\n"
+        "    def __del__(self): shutil.rmtree(self.folder)\n"
+        "def prepare(n): return Workspace()\n"
+    )
+    said(notebook, "import shutil, tempfile\nWorkspace = None\n" + ("" if is_in_cell else definitions))
+
+    said(notebook, f"{STEPS}{definitions if is_in_cell else ''}spaces = [prepare(n) for n in range(3)]")
+
+    assert notebook.ev("[each.process == os.getpid() and os.path.isdir(each.folder) for each in spaces]") == [True] * 3
+    said(notebook, "del spaces")
+
+
 @pytest.mark.parametrize(("name", "remedy"), [("listed", "sorted"), ("bucket", "crc32"), ("kinds", "list")])
 def test_a_line_that_must_be_a_step_is_refused(notebook, name, remedy):
     with pytest.raises(NotationError, match=remedy):
