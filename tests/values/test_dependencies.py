@@ -3,7 +3,6 @@
 import importlib
 
 from mpreg_lab.values.inspection.dependencies import can_use
-from mpreg_lab.values.inspection.distributions import all_distributions
 
 
 def test_a_package_can_use_what_it_needs_and_its_own_optional_libraries():
@@ -41,7 +40,6 @@ def test_an_undeclared_import_counts_and_so_does_an_extra_for_users(tmp_path, mo
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
     monkeypatch.syspath_prepend(tmp_path)
-    all_distributions.cache_clear()
 
     used = [name for name in ("scipy", "PIL", "tqdm", "joblib", "pandas") if can_use({"in_house"}, name)]
     assert used == ["scipy", "PIL", "tqdm"]

@@ -776,6 +776,8 @@ class Flow:
         is_followed = self._follows_globals(statement.written)
         if not (is_followed or self.rules.on_threads):
             return []
+        if self.rules.on_threads:  # Events and locks are made for threads, whose items may wait for each other.
+            late = {name for name in late if type(self.namespace.get(name)).__module__ not in ("threading", "_thread")}
         names = [name for name in late if not changes.isdisjoint(reach(self._before(name)))] if changes else []
         effects = statement.effects
         changed = sorted({*names, *effects.unmentioned, *(late & effects.assigns.keys() - effects.certain)})

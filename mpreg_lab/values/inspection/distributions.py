@@ -78,7 +78,7 @@ def requirements_of(distribution: Any, *, optional: bool) -> set[str]:
 def all_distributions() -> dict[str, dict[str, Any]]:
     """Return the distributions of each package by their names. `packages_distributions` would take a second."""
     folders = [folder for folder in map(Path, sys.path) if folder.name.endswith("-packages") and folder.is_dir()]
-    return _distributions_in(tuple([(folder, folder.stat().st_mtime_ns) for folder in folders]))
+    return _distributions_in((*sys.path, *[folder.stat().st_mtime_ns for folder in folders]))
 
 
 @functools.lru_cache(1)

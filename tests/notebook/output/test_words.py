@@ -168,20 +168,21 @@ def test_a_joined_loop_is_only_blamed_for_its_own_time(notebook, monkeypatch, in
     assert ("line 3 is one step" in printed) == is_named
 
 
-def test_a_warning_about_a_joined_step_does_not_blame_its_first_line(notebook):
+def test_an_error_about_a_joined_step_does_not_blame_its_first_line(notebook):
     notebook.run("np.random.seed(1)\ndef draw(_): return getattr(getattr(np, 'ran' + 'dom'), 'rand')()")
+    notebook.run("%%mpreg --detach\nitems = (n for n in range(3))\na = list(items)\nb = draw(list(items))\ndel items")
 
-    seen = notebook.run("%%mpreg\nitems = (n for n in range(3))\na = list(items)\nb = draw(list(items))\ndel items")
+    seen = notebook.run("%mpreg wait")
 
-    assert "lines 2, 3, 4, 5 are one step, which has used the global generator" in seen.printed + seen.said
+    assert "lines 2, 3, 4, 5 are one step, which has used the global generator" in str(seen.error)
 
 
-def test_a_copied_view_in_a_joined_step_has_its_own_line(notebook):
+def test_a_view_that_a_joined_step_would_copy_stays_a_view(notebook):
     notebook.run("grid = np.ma.array([1.0, 2.0, 3.0])\ndef head(values, _): return values[:2]")
 
-    seen = notebook.run("%%mpreg --assign\nitems = (n for n in range(3))\npart = head(grid, next(items))\ndel items")
+    notebook.run("%%mpreg --assign\nitems = (n for n in range(3))\npart = head(grid, next(items))\ndel items")
 
-    assert "line 3: 'part' may be a view of 'grid'" in seen.printed + seen.said
+    assert notebook.shell.ev("np.shares_memory(part, grid)")
 
 
 @pytest.mark.parametrize(("loops", "contexts"), [(13, 0), (20, 0), (4, 9)])
