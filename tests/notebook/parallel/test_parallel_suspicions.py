@@ -88,7 +88,9 @@ def no_figures():
 def test_a_loop_that_only_looks_dependent_is_parallel(notebook, name):
     seen = notebook.compare(SETUP, INDEPENDENT[name])
 
-    assert (seen.error, seen.here, seen.said) == (None, 0, ""), seen.reasons
+    # The notebook repeats one iteration that has handled an error, to see whether only nodes have it.
+    repeated_calls = 2 * ("except" in name)
+    assert (seen.error, seen.here, seen.said) == (None, repeated_calls, ""), seen.reasons
 
 
 def test_a_switch_that_is_on_keeps_the_loop_in_order_from_the_start(notebook):
