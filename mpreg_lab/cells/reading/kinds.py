@@ -35,6 +35,11 @@ def is_client(value: Any) -> bool:
     return bool(catalog.has_changing_client(package_of(value))) or is_local(value)
 
 
+def is_for_threads(value: Any) -> bool:
+    """Whether a value is an event, a lock or the like, which is meant to be changed by several threads at once."""
+    return package_of(value) in ("threading", "_thread")
+
+
 def is_figure(value: Any) -> bool:
     """Whether a value is a figure, a part of one, or a list, dict or array of these."""
     kind = type(value)

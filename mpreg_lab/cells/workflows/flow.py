@@ -14,6 +14,7 @@ from types import FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab.cells.reading.effects import Effects, Reader
+from mpreg_lab.cells.reading.kinds import is_for_threads
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, changes_with, has, reach, union
 from mpreg_lab.cells.reading.process_uses import ProcessUse
@@ -776,8 +777,8 @@ class Flow:
         is_followed = self._follows_globals(statement.written)
         if not (is_followed or self.rules.on_threads):
             return []
-        if self.rules.on_threads:  # Events and locks are made for threads, whose items may wait for each other.
-            late = {name for name in late if type(self.namespace.get(name)).__module__ not in ("threading", "_thread")}
+        if self.rules.on_threads:
+            late = {name for name in late if not is_for_threads(self.namespace.get(name))}
         names = [name for name in late if not changes.isdisjoint(reach(self._before(name)))] if changes else []
         effects = statement.effects
         changed = sorted({*names, *effects.unmentioned, *(late & effects.assigns.keys() - effects.certain)})

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from mpreg_lab.cells.reading.kinds import is_client
+from mpreg_lab.cells.reading.kinds import is_client, is_for_threads
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.comparing.object_parts import ITERATORS
 from mpreg_lab.values.comparing.sharing import share_objects
@@ -312,6 +312,8 @@ class LostChanges:
             )
         if step in self._observed.cached and self._observed.variables.get(name, True) is None:
             return f"{subject} is cached, so its function has not assigned {name!r}. Return the new value instead"
+        if is_for_threads(self._observed.variables.get(variable)):
+            return ""
         readers = [use for use in self._later(statements) if variable in use.names]
         reader = next((use for use in readers if self._uses.may_overtake(use.group, statements[0].group)), None)
         has_items = step not in self._uses.groups and f"{line_of(step)}[1]" in self._observed.steps

@@ -105,7 +105,7 @@ It receives a function that returns the variables of the line, with references i
 Around = Callable[[ast.stmt], AbstractContextManager[object]]
 """Returns the context in which the notebook runs a statement that needs it, or a statement above such a one."""
 
-_OUTERMOST, _INNER = "<outermost>", "<inner>"
+OUTERMOST, INNER = "<outermost>", "<inner>"
 
 
 class ItemReader(Protocol):
@@ -666,12 +666,12 @@ class _Evaluation:
         del variables
         iterables = [loop.iter for loop in line.expression.generators]
         read: dict[ast.AST, ast.AST] = {
-            each: at(each, ast.Call(load(_INNER if position else _OUTERMOST), [each], []))
+            each: at(each, ast.Call(load(INNER if position else OUTERMOST), [each], []))
             for position, each in enumerate(iterables)
         }
         expression = ast.fix_missing_locations(ast.Expression(copied_tree(line.expression, read)))
         code = compile(expression, line.code.co_filename, "eval", dont_inherit=True)
-        value = self._evaluate(code, {**local, _OUTERMOST: reader.outermost, _INNER: reader.inner})
+        value = self._evaluate(code, {**local, OUTERMOST: reader.outermost, INNER: reader.inner})
         groups = () if line.group is None else (line.group,)
         may_stop = bool(self._early and groups and not line.options)
         may_stop = may_stop and not any(name.id in line.uses for name in free_names(iterables[0]))

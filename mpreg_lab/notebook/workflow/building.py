@@ -13,7 +13,7 @@ from msgspec.structs import replace
 from mpreg_lab import runtime, terminal
 from mpreg_lab.cells.workflows.argument_draws import ArgumentDraws
 from mpreg_lab.cells.workflows.early_values import EarlyValues
-from mpreg_lab.cells.workflows.notation import Nested, Script
+from mpreg_lab.cells.workflows.notation import INNER, OUTERMOST, Nested, Script
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.runs.run import Run
@@ -137,7 +137,8 @@ class _Evaluator:
         # Functions that expressions define keep these dicts. With all variables of the notebook, they would also keep
         # all earlier runs. Not in `_evaluate`, because fan-outs are evaluated lazily.
         for code, names in self._evaluated:
-            del names[WITH_ITEMS]  # It refers to the cluster. The functions do not use it.
+            for helper in WITH_ITEMS, OUTERMOST, INNER:  # They refer to the cluster. The functions do not use them.
+                names.pop(helper, None)
             for unused in names.keys() - {"__builtins__", "__name__", *mentions(code).names, *mentions(code).in_texts}:
                 del names[unused]
         self._evaluated.clear()

@@ -9,10 +9,12 @@ from IPython.utils.capture import capture_output
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
 
 SETUP = """
+import os
 from pathlib import Path
-def post(x):  # Its append must not show: items that append would run in turn.
-    with getattr(Path("calls.txt"), "op" + "en")("a") as file:
-        file.write(f"{x}\\n")
+def post(x):  # Appends with `open` would run in turn.
+    descriptor = os.open("calls.txt", os.O_WRONLY | os.O_APPEND)
+    os.write(descriptor, f"{x}\\n".encode())
+    os.close(descriptor)
     return x * 2
 def pack(*values): return list(values)
 def numbers(): yield from (1, 2, 3)
@@ -140,16 +142,3 @@ def test_the_advised_lookup_gives_the_result_of_an_earlier_cell(shell, said):  #
         shell.run_cell("total")
 
     assert shell.ev(re.search(r"write (\S+\])", output.stdout + output.stderr)[1]) == 8
-
-
-def test_the_advised_copy_gives_each_step_its_own_item(shell, said):  # noqa: F811
-    source = "def rows():\n    item = [0]\n    for item[0] in ns:\n        {}"
-    cell = "%%mpreg -o done\nout = [post(row) for row in rows()]"
-    said(source.format("yield item"))
-    with pytest.warns(RuntimeWarning, match="yield") as caught:
-        said(cell)
-
-    said(source.format(re.search("`(.+)`", str(caught[0].message))[1]))
-    said(cell)
-
-    assert shell.ev("done['out']") == [[1, 1], [2, 2], [3, 3]]

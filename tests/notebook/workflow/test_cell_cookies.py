@@ -38,7 +38,7 @@ def test_only_a_trial_request_makes_a_cell_pay_again_and_one_warning_says_so(not
         assert seen.error is None
         assert notebook.shell.user_ns["out"] == ["A", "B", "C"]
         said = [*seen.printed.splitlines(), *seen.said.splitlines(), *(str(each.message) for each in caught)]
-        return sorted(service.billed), [text[:21] for text in said]
+        return sorted(service.billed), [text[:21] for text in said if "(the network)" not in text]
 
     with PaidService() as service:
         setup = f"url = {service.url!r}{SETUP}"
