@@ -22,7 +22,7 @@ import pandas as pd
 import pytest
 
 import mpreg_lab
-from mpreg_lab import NodeLostError, StepTimeoutError, current_step
+from mpreg_lab import NodeLostError, RunError, StepTimeoutError, current_step
 from tests.promises.entrances import ENTRANCES, MAGICS
 from tests.promises.failing import FAILING
 from tests.promises.on_nodes import value
@@ -180,13 +180,16 @@ def check_draws(loop, source):
             return draw()
     """)
     for items in (range(12), range(100, 112)):
-        draws = loop(work, items)
+        try:
+            outcome = len(set(loop(work, items)))
+        except RunError as error:
+            outcome = "random" in str(error) and "an error"
 
-        assert len(set(draws)) == len(items) or "random" in loop.shown()
+        assert outcome in (len(items), "an error")
 
 
 @promise(may_stay=True)
-def test_repeated_draws_from_a_global_generator_are_named(loop):
+def test_repeated_draws_from_a_global_generator_raise(loop):
     source = """
         import random
         generator_CELL = random.Random(0)
@@ -196,7 +199,7 @@ def test_repeated_draws_from_a_global_generator_are_named(loop):
 
 
 @promise(may_stay=True)
-def test_repeated_draws_from_a_generator_inside_an_object_are_named(loop):
+def test_repeated_draws_from_a_generator_inside_an_object_raise(loop):
     source = """
         import random
         class Model:

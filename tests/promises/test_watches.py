@@ -24,7 +24,7 @@ PROGRAMS = {
     "ended seeds": (
         "import random\ndef work_N(item): return random.random()",
         "without the seed that",
-        ALL,
+        ALL - {"workflow_cell"},
     ),
     "seeding": (
         "import random\nfrom study_N import meet\ndef work_N(item): random.seed(item); meet(); return item",
@@ -39,12 +39,12 @@ PROGRAMS = {
     "locks": (
         "import asyncio\nlimit_N = asyncio.Semaphore(2)\ndef work_N(item): return limit_N.locked()",
         "has a copy of the semaphore 'limit_N'",
-        ALL,
+        ALL - {"workflow_cell"},
     ),
     "connections": (
         "import study_N\ndef work_N(item): study_N.meet(); return study_N.connection.fetchall()",
         "several steps use the connection",
-        ALL,
+        ALL - {"workflow_cell"},
     ),
     "files": (
         "def work_N(item):\n    with open(FOLDER + '/shared_N', 'w') as file: return file.write('text')",
@@ -54,7 +54,7 @@ PROGRAMS = {
     "draws after imports": (
         "def work_N(item):\n    import seeded\n    return seeded.number()",
         r"np.random.seed\(5\) in seeded",
-        ALL,
+        ALL - {"workflow_cell"},
     ),
 }
 """The code of a function, what is shown if its watch runs, and the entrances that show it. N differs for each test."""
@@ -85,7 +85,7 @@ def test_a_watch_reports_on_the_entrances_that_have_it(watch, cluster, tmp_path,
     (tmp_path / "seeded.py").write_text(SEEDED)
     reporting = set()
     for entrance in sorted(ALL):
-        if (watch, entrance) == ("seeding", "workflow_cell"):
+        if watch in ("seeding", "connections") and entrance == "workflow_cell":
             continue  # The cell runs these items one after another, so they would never meet.
         number = f"_{[*PROGRAMS].index(watch)}_{entrance}"
         (tmp_path / f"study{number}.py").write_text(STUDY)
@@ -125,8 +125,9 @@ def test_an_async_step_reports_its_changed_argument_and_variable(cluster):
     with new_shell() as shell:
         workflow = parse_workflow(cell, run_cell(ASYNC_STEPS, rows=[])).workflow
         cluster.register(shell.user_ns["extend"])
-        with pytest.warns(RuntimeWarning, match="has changed"):
-            run = cluster.run(workflow)
+        with pytest.raises(RunError, match="has changed") as raised:
+            cluster.run(workflow)
+    run = raised.value.run
     table = run.record.table  # A row leaves the findings out.
     findings = list(find(table.printed[list(table.names).index("longer")], Findings))
 

@@ -202,7 +202,7 @@ def _file_between_items(fan_outs: Sequence[str], files: Mapping[str, Files], rec
                 how.setdefault(path, set()).update(ways)
     patterns = [path for path in users if "*" in path or "?" in path][:_MOST_PATTERNS]
     count = len(set[str]().union(*users.values()))
-    for path in sorted(path for path in users if how[path] not in _SHARED):
+    for path in sorted(path for path in users if how[path] != _READ and Effect.LOGGED not in how[path]):
         seekers = [users[pattern] for pattern in patterns if _matches(path, pattern)]
         if len(users[path].union(*seekers)) < 2:
             continue

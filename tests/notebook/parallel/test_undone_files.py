@@ -274,3 +274,20 @@ def test_an_interrupt_keeps_the_iterations_of_a_running_batch_that_have_printed(
 
     Path(notebook.folder, "end").mkdir()
     assert (type(seen.error), seen.printed, notebook.shell.user_ns["out"]) == (KeyboardInterrupt, "0\n1\n", [0, 1])
+
+
+@pytest.mark.parametrize("reading", ["open(path, 'rb')", "Path(path).open('r')", "gzip.open(path + '.gz', 'rt')"])
+def test_a_loop_that_opens_its_files_with_a_reading_mode_is_parallel(notebook, reading):
+    setup = f"""
+import gzip, sqlite3
+from pathlib import Path
+for path in "abc":
+    Path(path).write_text(path)
+    Path(path + ".gz").write_bytes(gzip.compress(path.encode(), mtime=0))
+def size(path):
+    sqlite3.connect(":memory:").execute("select 1").connection.close()
+    with {reading} as file:
+        return slow(len(file.read()))
+"""
+
+    assert notebook.compare(setup, "sizes = [size(path) for path in 'abc']").reasons == ()

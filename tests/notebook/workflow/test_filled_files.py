@@ -109,16 +109,18 @@ def test_a_writing_method_that_a_release_has_missed_runs_again(notebook):
         assert Path("0.out").exists(), method
 
 
-def test_items_that_append_different_rows_to_a_log_get_a_warning(notebook):
-    append = "(rows * k).to_csv('runs.csv', mode='a', header=not Path('runs.csv').exists())"
-    run(notebook, f"def trial(k):\n    {append}\n    return k")
-    Path("runs.csv").write_text(",n\n")
-    for text, warns in {
-        "done = []\nfor k in (1, 2):\n    done.append(trial(k))": True,
-        "done = []\nfor k in (3, 3):\n    done.append(trial(k))": False,
-        "done = [trial(k) for k in (1, 2)]": False,
-    }.items():
-        assert ("'runs.csv' in any order" in " ".join(said(notebook, text))) == warns, text
+def test_items_that_append_rows_to_a_log_keep_their_order(notebook):
+    append = "pd.DataFrame({'k': [k]}).to_csv('runs.csv', mode='a', index=False, header=not Path('runs.csv').exists())"
+    run(
+        notebook,
+        f"import time, pandas as pd\ndef trial(k):\n    time.sleep(0.2 * (k == 1))\n    {append}\n    return k",
+    )
+    for text in "done = []\nfor k in (1, 2):\n    done.append(trial(k))", "done = [trial(k) for k in (1, 2)]":
+        Path("runs.csv").write_text("k\n")
+
+        said(notebook, text)
+
+        assert Path("runs.csv").read_text().split() == ["k", "1", "2"], text
 
 
 @pytest.mark.parametrize(
@@ -233,20 +235,20 @@ def test_a_release_keeps_the_hits_of_scratch_files_and_of_texts_with_options(not
 
 
 SAVE = """
-import os, select
+import operator, os, select
 reading, writing = os.pipe()
 def save(name, text):
     if text == "draft":
         select.select([reading], [], [], 60)
-    Path(name).write_text(text)
+    operator.methodcaller("write_" + "text", text)(Path(name))  # A line that visibly overwrites would wait.
     return text
 def release(_):
     return os.write(writing, b"1")
 """
 
 
-@pytest.mark.parametrize(("name", "warns"), [("report", True), ("other", False)])
-def test_a_hit_whose_file_an_earlier_line_replaces_later_gets_a_warning(notebook, name, warns):
+@pytest.mark.parametrize(("name", "is_repeated"), [("report", True), ("other", False)])
+def test_a_hit_whose_file_an_earlier_line_replaces_later_runs_again(notebook, name, is_repeated):
     run(notebook, SAVE)
     final = "finals = [save(f'report{k}.txt', 'final') for k in range(1)]"
     statuses(notebook, final)
@@ -255,5 +257,5 @@ def test_a_hit_whose_file_an_earlier_line_replaces_later_gets_a_warning(notebook
     warnings = " ".join(said(notebook, f"{drafts}\n{final}\nreleased = release(finals)", "--cache"))
     run(notebook, "os.close(reading)\nos.close(writing)")
 
-    assert Path("report0.txt").read_text() == ("draft" if warns else "final")
-    assert ("Add | after(drafts) to line 3" in warnings) == warns
+    assert Path("report0.txt").read_text() == "final"
+    assert ("line 3 must run once more" in warnings) == is_repeated

@@ -67,7 +67,7 @@ def test_a_loop_below_a_new_handler_logs_in_order(notebook):
 
 
 @pytest.mark.parametrize("is_kept", [False, True])
-def test_a_handler_that_a_function_leaves_on_its_node_is_named(notebook, is_kept):
+def test_a_handler_that_a_function_would_leave_on_its_node_is_added_in_the_notebook(notebook, is_kept):
     function = f"""
 def prepare():
     handler = logging.StreamHandler()
@@ -77,7 +77,14 @@ def prepare():
 """
     notebook.begin(SET_UP + function)
 
-    assert ("line 2 has changed the log handlers" in messages_of(notebook, f"ready = prepare()\n{WORK}")) is is_kept
+    handlers = logging.getLogger("of_node").handlers
+
+    messages_of(notebook, f"ready = prepare()\n{WORK}")
+
+    try:
+        assert len(handlers) == is_kept
+    finally:
+        handlers.clear()
 
 
 @pytest.mark.parametrize("magic", ["%%mpreg_workflow --assign", "%%mpreg_parallel --always"])

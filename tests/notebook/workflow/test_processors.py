@@ -309,7 +309,7 @@ def test_lines_that_read_a_table_or_a_setting_take_no_processors(notebook, tmp_p
     assert notebook.workflow("table = pandas.read_csv(path)\nprint(config.depth)\nfound = jobs()") == ALL
 
 
-def test_a_line_that_reads_the_file_of_a_task_too_early_gets_its_warning(notebook, tmp_path, monkeypatch):
+def test_a_line_that_reads_the_file_of_a_task_too_early_reads_it_again(notebook, tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     notebook("""import numpy
 numpy.save("a.npy", 0)
@@ -325,9 +325,7 @@ def write_all(folder):
 
     with ThreadPoolExecutor() as pool:
         pool.submit(let_it_write)
-        assert notebook.workflow("done = write_all('.')\nfound = numpy.load('a.npy')") == 0
-
-    assert any("a.npy" in str(notice) for notice in notebook.shell.user_ns["run"].notices)
+        assert notebook.workflow("done = write_all('.')\nfound = numpy.load('a.npy')") == 1
 
 
 def stay_in_workers(folder):

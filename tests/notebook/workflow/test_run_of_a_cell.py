@@ -40,15 +40,14 @@ def test_a_cell_shows_each_notice_once_and_the_store_has_them(notebook, tmp_path
 
 
 @on_processes
-def test_the_run_of_a_parallel_loop_has_its_warning(notebook):
+def test_a_parallel_loop_whose_results_are_views_of_masked_arrays_has_no_warning(notebook):
     run(notebook, "items = [masked, masked.copy()]\ndef head(item): return item[:1]")
 
-    with capture_output() as captured:
+    with capture_output():
         notebook.run_cell("%%mpreg_parallel --always\nrows = [head(item) for item in items]").raise_error()
 
-    kept = notebook.user_ns["cluster"].runs[-1]
-    [notice] = kept.from_json(kept.to_json()).notices
-    assert captured.stderr.count(notice.text) == 1
+    assert run(notebook, "list(map(np.shares_memory, rows, items))") == [True, True]
+    assert notebook.user_ns["cluster"].runs[-1].notices == ()
 
 
 @on_processes

@@ -1,4 +1,9 @@
-"""A setting that one of many brief items changes gets a warning, although it ends with that item."""
+"""A setting that one of many brief items changes is noticed, although it ends with that item."""
+
+import decimal
+
+import numpy as np
+import sklearn
 
 from tests.notebook.magics.test_magics import run
 from tests.notebook.output import test_cell_findings
@@ -26,11 +31,14 @@ CHANGES = {
 
 
 @on_processes
-def test_a_change_in_the_middle_of_a_batch_is_named(notebook):
+def test_a_change_in_the_middle_of_a_batch_lets_the_notebook_run_the_line(notebook):
     run(notebook, "rows = [np.array([n]) for n in range(300)]")
     for change, library in CHANGES.items():
         run(notebook, WORK.format(change))
         for items in ("range(300)", "rows"):
-            lines = [line for line in said(notebook, f"ones = [work(x) for x in {items}]") if "settings of" in line]
+            # The notebook makes the change, and later tests must not have it.
+            with decimal.localcontext(), np.errstate(), sklearn.config_context():
+                lines = said(notebook, f"ones = [work(x) for x in {items}]")
+            lines = [line for line in lines if "settings of" in line]
 
             assert [f"settings of {library}" in line for line in lines] == [True] * bool(library), (change, items)

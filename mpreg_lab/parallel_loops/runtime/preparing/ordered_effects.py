@@ -76,7 +76,7 @@ def ordered_effect(loop: ast.For, work: Sequence[ast.AST], variables: Mapping[st
     surveyor = _EffectSurveyor(variables)
     try:
         facts = surveyor.peek(at(loop, ast.For(loop.target, loop.iter, statements, [])))
-        commands, appends = surveyor.commands.copy(), surveyor.appends
+        commands, appends = surveyor.commands.copy(), surveyor.appends and facts.effects.may_append
         whole = surveyor.peek(loop) if rules.keeps_requests or commands else facts
     finally:
         surveyor.release()
