@@ -68,6 +68,24 @@ def test_a_call_gets_the_original_of_an_assembled_argument(notebook, form):
     assert run_cell(notebook, ASSEMBLED[form], "--cache --detach").wait()["out"] == expected
 
 
+@pytest.mark.parametrize(
+    "items",
+    [
+        "[same(shop) for shop in new]",
+        "{same(shop): 1 for shop in new}",
+        "{same(shop): visit(shop) for shop in new}",
+        "[first(new) for n in months]",
+        "{first(new): n for n in months}",
+    ],
+)
+def test_a_lookup_around_a_comprehension_finds_the_objects_that_its_calls_return(notebook, items):
+    setup = ASSEMBLING + "def same(shop):\n    return shop\ndef first(shops):\n    return shops[0]"
+
+    run = compare(notebook, f"new = opened()\nout = known({items}, new)\ndel new", setup)
+
+    assert run["out"] == [True, "same" in items]
+
+
 def test_a_call_whose_assembled_argument_can_be_copied_is_cached_by_its_value(notebook):
     cell = "out = added(ordered([loud(n) for n in months]))"
     notebook.begin(SETUP + ASSEMBLING)
@@ -171,14 +189,19 @@ def test_calls_that_draw_below_a_step_that_draws_raise(notebook):
     assert ("out of turn" in str(drawing.error), harmless.error) == (True, None)
 
 
-@pytest.mark.parametrize(("first", "counted"), [(1, [1, 2, 3]), (2, [2, 2, 3])])
+@pytest.mark.parametrize(("first", "counted"), [(1, [1, 2, 3]), (2, [2])])
 @pytest.mark.parametrize("notebook", ["processes"], indirect=True)
-def test_a_call_that_fails_on_nodes_changes_the_notebook_once_or_gets_a_warning(notebook, first, counted):
+def test_a_call_that_fails_on_nodes_changes_the_notebook_once(notebook, first, counted):
     function = f"def counting(n):\n    return n >= {first} and rows(n) + noted(n)"
 
     _, seen = notebook.both_as_workflow(SETUP + STATE + function, MOVED[0].format("counting"))
 
-    assert (notebook.shell.user_ns["seen"], "twice" in seen.said) == (counted, first > 1)
+    assert notebook.shell.user_ns["seen"] == counted
+    if first == 1:
+        assert (seen.error, notebook.shell.user_ns["out"].tolist()) == (None, [3, 5, 7])
+    else:
+        assert "would change 'seen' twice" in str(seen.error)
+        assert "out" not in notebook.shell.user_ns
 
 
 def test_an_error_keeps_its_type_after_a_seed(notebook):
@@ -219,12 +242,12 @@ def test_a_line_with_options_sees_the_attributes_of_a_table(notebook, cell):
 
 
 @pytest.mark.parametrize("notebook", ["processes"], indirect=True)
-def test_the_first_item_shows_the_warning_about_a_lock_in_each_run(notebook):
-    notebook.begin(SETUP + "import asyncio\nturn = asyncio.Lock()")
+def test_items_that_lack_a_lock_see_that_of_the_notebook_in_each_run(notebook):
+    notebook.begin(SETUP + "import asyncio\nturn = asyncio.Lock()\nasyncio.run(turn.acquire())")
     cell = "def ask(n):\n    return turn.locked()\nout = [ask(n) for n in range(11)]"
 
-    for _ in range(3):
-        notebook.run(f"%%mpreg_workflow -o run\n{cell}")
+    for reason in ("must run once more", "was no valid step the last time", "was no valid step the last time"):
+        seen = notebook.run(f"%%mpreg_workflow -o run\n{cell}")
 
-        steps = notebook.shell.user_ns["run"].record.steps.values()
-        assert [step.name for step in steps if "CopyWarning" in step.printed] == ["out[0]"]
+        assert (seen.error, notebook.shell.user_ns["run"]["out"]) == (None, [True] * 11)
+        assert reason in seen.printed

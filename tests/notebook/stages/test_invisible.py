@@ -281,7 +281,7 @@ def largest(values):
     return max(values)
 def rows(n):
     return len(next(csv.reader([";" * n], "semicolons")))
-csv.register_dialect("semicolons", delimiter=";")
+getattr(csv, "register_" + "dialect")("semicolons", delimiter=";")  # Only a failure on a node shows this setting.
 def noise(n, state=None):
     return pd.Series(range(1000)).sample(1, random_state=state).iloc[0].item()
 class Job:

@@ -220,7 +220,9 @@ class _Finder:
         facts = self._facts[statement] = self._surveyor.survey(statement.node)
         # After `out.append(wrapped(row))`, a later `rows[0]["n"] = 9` would miss the copy of that row.
         for each in self._divided:
-            if any(not loop.division.fragile.isdisjoint(facts.changes) for loop in each.loops):
+            is_around = each is verdict and not isinstance(statement.node, ast.For)  # See `_of_comprehension`.
+            changes = facts.effects.changes | facts.effects.hidden if is_around else facts.changes
+            if any(not loop.division.fragile.isdisjoint(changes) for loop in each.loops):
                 each.loops.clear()
                 each.reason = Reason(Cause.SHARES_RESULTS, statement.node.lineno)
 
@@ -278,7 +280,9 @@ class _Finder:
         around = facts if is_fan_out else self._surveyor.peek(_as_read(vars(statement.node)["value"]))
         if any(isinstance(part, ast.NamedExpr) for part in ast.walk(statement.node)):
             raise StaysWhole(Reason(Cause.NAMED_EXPRESSION))
-        if not around.changes.isdisjoint(self._surveyor.objects_outside()) or around.carries:
+        # A lookup around the comprehension is made by the rest, which accepts no copy of an existing object.
+        changes = around.effects.changes | around.effects.hidden | facts.effects.compared
+        if not changes.isdisjoint(self._surveyor.objects_outside()) or around.carries:
             raise StaysWhole(Reason(Cause.CHANGES_SHARED))
         if verdict.form != "block":
             self._check_line(verdict)
