@@ -5,6 +5,7 @@ import calendar
 import ftplib
 import os
 import reprlib
+import threading
 
 import pandas as pd
 import pytest
@@ -33,6 +34,14 @@ def secret(monkeypatch):
     return os.environ["KEY_OF_TEST"]
 
 
+def bytes_in(store):
+    # A thread saves the runs after their cells. When it closes the database, pages move from one file to another.
+    for thread in threading.enumerate():
+        if thread.name == "mpreg-store":
+            thread.join(60)
+    return b"".join(path.read_bytes() for path in store.rglob("*") if path.is_file())
+
+
 ASSIGNS = "import ftplib\nftplib.api_key = os.environ['KEY_OF_TEST']\n"
 
 
@@ -48,7 +57,7 @@ def test_an_assigned_key_reaches_the_work_that_imports_its_library_and_no_file(n
 
     assert (unused.here, used.here) == (0, 0)
     assert [notebook.shell.user_ns[name] for name in "vw"] == [[False], [24, 12]]
-    stored = b"".join(path.read_bytes() for path in store.rglob("*") if path.is_file())
+    stored = bytes_in(store)
     forms = [secret.encode(), *(base64.b64encode(secret[shift : shift + 18].encode()) for shift in range(3))]
     assert b"ftplib" in stored
     assert not any(form in stored for form in forms)
@@ -60,7 +69,7 @@ def test_a_key_in_the_text_of_a_cell_reaches_no_file(notebook, store, secret):
     seen = notebook.run(f"%%mpreg_parallel --cache\nftplib.api_key = '{secret}'\nv = [marked(i) for i in (1, 2)]")
     notebook.run("%mpreg runs")
 
-    stored = b"".join(path.read_bytes() for path in store.rglob("*") if path.is_file())
+    stored = bytes_in(store)
     assert (seen.here, b"def marked" in stored, secret.encode() in stored) == (0, True, False)
 
 

@@ -14,6 +14,7 @@ import pytest
 import scipy.stats
 from sklearn.tree import DecisionTreeRegressor
 
+from mpreg_lab.notebook.lineage.cell_names import cell_names
 from mpreg_lab.stages.shared_inputs import SharedInputs
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.pickles import have_equal_values, pickle_of
@@ -40,7 +41,7 @@ class Counted:
         self.note("loaded")
     def note(self, what):
         if os.getpid() != self.notebook:
-            with open(self.log, "a") as log:
+            with os.fdopen(os.open(self.log, os.O_WRONLY | os.O_APPEND | os.O_CREAT), "w") as log:
                 print(self.name, what, mpreg_lab.current_step().step, sep="|", file=log)
 import mpreg_lab
 table = Counted("table")
@@ -209,12 +210,12 @@ def test_a_draw_from_the_global_generator_is_no_change_of_a_distribution():
         ("[0]", "operator.iadd(value, [0])", "len(value)"),
         ("np.ones(1)", "operator.iadd(value, 1)", "int(value[0])"),
         ("pd.DataFrame({'a': [1]})", "operator.setitem(value, 'a', 2)", "int(value['a'][0])"),
-        ("Counted('', 1)", "operator.setitem(vars(value), 'size', 2)", "value.size"),
+        ("Fit(1, [])", "operator.setitem(vars(value), 'loss', 2)", "value.loss"),
     ],
 )
 def test_a_change_by_a_late_item_is_found_and_nothing_wrong_is_cached(notebook, value, change, size, flags):
     function = f"def late(value, n):\n    if n == 9:\n        _ = {change}\n    return {size}\n"
-    notebook.begin(SETUP + COUNTED + function + f"value = {value}\ncluster.clear_cache()")
+    notebook.begin(SETUP + COUNTED + MODELS + function + f"value = {value}\ncluster.clear_cache()")
 
     for _ in range(2 if flags else 1):
         seen = notebook.run(f"%%mpreg_workflow {flags}\nout = {{}}\nfor n in items:\n out[n] = late(value, n)")
@@ -223,6 +224,7 @@ def test_a_change_by_a_late_item_is_found_and_nothing_wrong_is_cached(notebook, 
         assert fan_outs(last_steps(notebook)) == {"late(value, n)": ITEMS}
         assert flags or "has changed a copy of 'value'" in seen.printed
         notebook.run(f"value = {value}")
+        cell_names(notebook.shell.user_ns).doubted.clear()  # Otherwise, no step would ask the cache the next time.
 
 
 @pytest.mark.parametrize(

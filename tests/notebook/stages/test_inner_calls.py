@@ -150,7 +150,7 @@ def test_they_stay_if_the_cell_does_not_wait_or_its_cluster_was_started_elsewher
     define(notebook, "client.close()")
 
 
-def test_a_later_line_that_writes_waits_for_them_and_others_do_not(notebook):
+def test_a_later_line_that_writes_waits_for_all_above_and_others_do_not(notebook):
     with pytest.raises(TypeError, match="NoneType"):
         execute(notebook, "result = both(fit(None), fit(2))\nsave('new')")
     assert notebook.ev("read()") == "old"
@@ -158,7 +158,8 @@ def test_a_later_line_that_writes_waits_for_them_and_others_do_not(notebook):
     execute(notebook, "result = both(fit(1), fit(2))\nother = fit(3)\nsaved = save('new')")
 
     assert notebook.ev("read()") == "new"
-    assert (needs_of(notebook)["saved"], needs_of(notebook)["other"]) == ({"fit(1)", "fit(2)"}, set())
+    assert needs_of(notebook)["saved"] == {"fit(1)", "fit(2)", "result", "other"}
+    assert needs_of(notebook)["other"] == set()
 
 
 def test_a_call_that_uses_the_order_of_a_set_stays_in_the_notebook(notebook):
@@ -167,11 +168,16 @@ def test_a_call_that_uses_the_order_of_a_set_stays_in_the_notebook(notebook):
     define(notebook, "def stop_text(): return ' '.join(STOP)")
     define(notebook, "def kept(words): return sorted({word for word in words if word not in STOP})")
 
-    execute(notebook, "result = both(both(numbered(words), stop_text()), 0)\nother = both(kept(words), 0)")
+    execute(notebook, "result = both(both(numbered(words), stop_text()), 0)")
 
     run = notebook.user_ns["run"]
     assert run["result"][0] == notebook.ev("[numbered(words), stop_text()]")
-    assert list(run.record.steps) == ["result", "kept(words)", "other"]
+    assert list(run.record.steps) == ["result"]
+
+    execute(notebook, "other = both(kept(words), 0)")
+
+    run = notebook.user_ns["run"]
+    assert (run["other"], list(run.record.steps)) == ([list("jklmnop"), 0], ["kept(words)", "other"])
 
 
 def test_a_call_inside_a_list_keeps_the_cache_key_of_its_line(notebook, monkeypatch):

@@ -197,6 +197,7 @@ class Grid:
     def __init__(self, n):
         self.all = np.zeros(3)
         self.inner = self.all[n:]
+import operator
 class Place:
     pass
 places = [Place()]
@@ -231,7 +232,7 @@ def test_the_result_of_a_stage_keeps_the_attributes_of_a_table(notebook, body):
 @pytest.mark.parametrize(
     ("body", "reason"),
     [
-        ("x = nearest(places)\n out += x in places", "existing object"),
+        ("x = nearest(places)\n out += operator.contains(places, x)", "existing object"),
         ("x = Grid(2)\n x.inner[0] = out + 1\n out = x.all[2]", "share their memory"),
         ("x = settings(n)\n out = x.rate + 0 * out\n del x", "cannot be sent"),
     ],
