@@ -28,7 +28,7 @@ from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.copies.closures import state_of
 from mpreg_lab.values.copies.copying import IMMUTABLE
-from mpreg_lab.values.copies.reducers import restored_generators
+from mpreg_lab.values.copies.reducers import has_own_state, restored_generators
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 from mpreg_lab.workflow.steps.wrappers import owner_of
@@ -56,6 +56,8 @@ class Copy:
         self._state: State = ()
         self._references: list[int] = []
         self._readings: list[KeptReadings] = []
+        self._beyond_pickles: list[KeptReadings] = []
+        """Those of objects whose `__getstate__` may hide a change from fingerprints. Only a snapshot shows it."""
 
     def keep(self, *, is_slow: bool) -> None:
         """Note what the values are like before anything uses them.
@@ -63,6 +65,9 @@ class Copy:
         Args:
             is_slow: Whether reading them takes long.
         """
+        hiding = [each for each in self.values if has_own_state(type(each)) or has_own_state(type(owner_of(each)))]
+        # The snapshot of a method includes its object.
+        self._beyond_pickles = [kept for each in hiding for kept in readings_for([each])[:1]]
         if is_slow:
             self._readings = readings_for(self.values)
         self._state = self._read()
@@ -88,7 +93,7 @@ class Copy:
         self.effort = sum(part.fingerprint.effort for part in parts.found if part.attribute != CODE)
         if any(part.fingerprint.unknown for part in parts.found):
             return (object(),)  # Loading has created a part that can change unseen, such as an open file.
-        return parts.state()
+        return *parts.state(), *[each.version for each in self._beyond_pickles]
 
 
 class _BoundCopy(Copy):

@@ -9,11 +9,12 @@ A cell that waits repeats these lines: see `resuming.py`. If it cannot, or if no
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from typing import NamedTuple
 
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.effects import POLICY
+from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
 
 from .observed import Observed
@@ -86,6 +87,7 @@ class Damage(NamedTuple):
         look_ups: The lines that have missed a change in the notebook, before the run.
         unrepeatable: The groups that were seen to have a lasting effect, on a file or on a variable of the notebook.
         rewinds: Whether the global random generators must return to their states at `line`.
+        loading: The lost groups that have only filled variables which were None, as for a model on its first use.
     """
 
     line: int
@@ -97,6 +99,7 @@ class Damage(NamedTuple):
     look_ups: frozenset[int] = _NONE
     unrepeatable: frozenset[int] = _NONE
     rewinds: bool = False
+    loading: frozenset[int] = _NONE
 
 
 def damage_of(
@@ -128,6 +131,7 @@ def damage_of(
 
     missed, look_ups = _follow(changes, stale, observed, with_aliases)
     unrepeatable = {group for doubt in doubts if not doubt.can_repeat for group in doubt.groups}
+    lasting = {group for doubt in doubts if rewinds or not _loads(doubt, observed.variables) for group in doubt.groups}
     return Damage(
         min(first_lines[group] for group in (*changes, *stale)),
         first_lines[min(doubts[0].groups)],
@@ -138,7 +142,14 @@ def damage_of(
         frozenset(look_ups),
         frozenset(unrepeatable | _with_lasting_effects(observed)),
         rewinds,
+        frozenset({group for doubt in doubts for group in doubt.groups} - lasting),
     )
+
+
+def _loads(doubt: Doubt, variables: Mapping[str, object]) -> bool:
+    """Whether a doubt is only about variables that have no value yet."""
+    names = [name for kind, name in doubt.changed if kind == "variable"]
+    return bool(names) and all(name.split(".")[0] in variables and look_up(name, variables) is None for name in names)
 
 
 def _follow(

@@ -128,7 +128,10 @@ class Resumption:
 
     def doubted_lines(self) -> set[int]:
         """Return the lines that should have run in the notebook, as far as they can."""
-        lost = () if self.damage is None else self.damage.lost
+        if self.damage is None:
+            return set()
+        # What the repeated lines load, the notebook then has, and sends to the steps of the next execution.
+        lost = self.damage.lost if self.rest is None else self.damage.lost - self.damage.loading
         groups = [group for group in lost if can_leave_to_notebook(self._uses, [group])]
         return {use.line for use in self._uses.statements if use.group in groups}
 

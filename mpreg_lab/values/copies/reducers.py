@@ -163,7 +163,7 @@ def _find_reducer(kind: type) -> Reducer | None:
         variables = getattr(sys.modules.get(kind.__module__), "__dict__", {}).copy().items()
         if markers := [name for name, value in variables if type(value) is kind and is_stateless(value)]:
             return partial(_reduce_marker, markers)
-    reducer = reduce_again if not native and _has_own_state(kind) else None
+    reducer = reduce_again if not native and has_own_state(kind) else None
     return partial(_reduce_with_dropped, reducer) if may_drop_attributes(kind) else reducer
 
 
@@ -188,7 +188,7 @@ def _reduce_exit(_: object) -> Any:
     return _variable, ("sys", "exit")
 
 
-def _has_own_state(kind: type) -> bool:
+def has_own_state(kind: type) -> bool:
     """Whether the user has written `__getstate__`, and the class is otherwise pickled as usual."""
     method: Any = kind.__getstate__
     return (

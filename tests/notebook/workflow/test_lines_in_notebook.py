@@ -171,7 +171,6 @@ def rate():
     return found
 def padded(rows, extra=[0]): return rows + extra
 import collections, mimetypes
-mimetypes.add_type("text/x-sales", ".sales")
 class Tickets:
     last = 0
     @property
@@ -225,7 +224,6 @@ WITH_STATE = {
     "x = functools.reduce(lambda value, stage: stage(value), stages, rows)": "rows == [1, 2, 3]",
     "x = chain.names()": "x == list(chain.shops)",
     "x = rate()": "x == 2",
-    "x = mimetypes.guess_type('may.sales')[0]": "x == 'text/x-sales'",
     "x = [number() for _ in rows]": "x == [4, 5, 6]",
     "x = [tickets.next for _ in rows]": "x == [1, 2, 3] and tickets.last == 3",
     "x = list(map(Guest, rows))": "Guest.everyone == [3, 1, 2]",
@@ -255,6 +253,11 @@ def test_a_line_that_uses_a_state_of_the_process_stays_in_the_notebook(notebook,
     for text, expected in (WITH_STATE | AS_STEPS if asks_for_steps else WITH_STATE).items():
         execute(notebook, f"rows = store.load()\n{text}\nstore.save(x)")
         wrong += [] if notebook.ev(expected) else [text]
+
+    # This comes late, because it also keeps pandas in the notebook if other tests have imported `http.server`.
+    notebook.run_cell("mimetypes.add_type('text/x-sales', '.sales')", store_history=True).raise_error()
+    execute(notebook, "rows = store.load()\nx = mimetypes.guess_type('may.sales')[0]\nstore.save(x)")
+    assert notebook.ev("x") == "text/x-sales"
 
     run(notebook, "patch = mock.patch('os.getlogin', return_value='teacher')\npatch.start()")
     try:

@@ -136,14 +136,16 @@ def test_an_item_that_changes_its_model_is_refused_and_leaves_the_next_a_new_cop
     with pytest.raises(RunError, match="has changed a copy of 'model'"):
         notebook.workflow(cell)
 
-    monkeypatch.setattr("mpreg_lab.notebook.output.resumption.find_damage", lambda *_: None)  # To see the results.
+    # To see the results of the nodes.
+    monkeypatch.setattr("mpreg_lab.notebook.output.resumption.find_damage", lambda *_, **__: None)
     notebook.workflow(cell)
 
     assert notebook.names["found"] == [number + 1500 + (number >= 8) for number in range(14)]
 
 
-def test_an_item_does_not_see_what_another_has_left_outside_the_pickle_of_its_model(notebook: Notebook):
-    notebook.workflow("made = Model(LOG)\nfound = [call(made, 'note', number) @ 'here' for number in range(8)]")
+@pytest.mark.parametrize("name", ["made", "model"], ids=["result", "variable"])
+def test_an_item_does_not_see_what_another_has_left_outside_the_pickle_of_its_model(notebook: Notebook, name: str):
+    notebook.workflow(f"made = Model(LOG) @ 'here'\nfound = [call({name}, 'note', n) @ 'here' for n in range(8)]")
 
     assert notebook.names["found"] == [1] * 8
 

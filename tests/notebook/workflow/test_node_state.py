@@ -161,6 +161,19 @@ def test_no_warning_is_repeated_for_variables_that_are_loaded_together(notebook)
     assert (found, "has changed" in said) == (3, False)
 
 
+def test_a_loop_has_steps_once_the_notebook_has_loaded_its_model(notebook):
+    loading = "global model\n    if model is None:\n        model = 2\n    return model * x, os.getpid()"
+    notebook.begin(f"import os\nmodel = None\ndef predict(x):\n    {loading}")
+    cell = WORKFLOW + "found = [predict(x) for x in range(3)]"
+    run(notebook, cell)
+
+    found, said = run(notebook, cell)
+    values, processes = zip(*found, strict=True)
+
+    assert (values, notebook.shell.ev("model")) == ((0, 2, 4), 2)
+    assert notebook.shell.ev("os.getpid()") not in processes, said
+
+
 # --- seeds ---
 
 SEEDING = """
@@ -265,10 +278,21 @@ def install(tmp_path, monkeypatch):
         sys.modules.pop(name, None)
 
 
+def test_a_line_stays_in_the_notebook_if_its_library_was_upgraded_after_its_import(notebook, install):
+    install("in_workflow", "1.0")
+    notebook.begin("import in_workflow as library")
+    install("in_workflow", "2.0")
+
+    for _ in range(2):
+        found, said = run(notebook, WORKFLOW + "found = library.release()")
+
+        assert found == "1.0"
+        assert "uses in_workflow, of which the nodes import another version" in said
+
+
 @pytest.mark.parametrize(
     ("name", "cell"),
     [
-        ("in_workflow", WORKFLOW + "found = library.release()"),
         ("in_future", "found = cluster.submit(lambda: library.release()).result()"),
         ("in_loop", "[found] = cluster.map(library.release, [0])"),
     ],
