@@ -138,7 +138,9 @@ def find_damage(
 def may_be_doubted(findings: Findings, uses: Uses) -> bool:
     """Whether the findings of a step are worth a search. Listing the steps of a long fan-out takes time."""
     has_written = any(effect is not Effect.READ for _, effect in findings.files)
-    if findings.arguments or findings.doubts or has_written or any(each.has_changed for each in findings.stamped):
+    if findings.doubts or findings.drawn:
+        return True
+    if findings.arguments or has_written or any(each.has_changed for each in findings.stamped):
         return True
     return bool(_kinds(findings) - {"draw"} or (findings.others and (uses.seeded or observed_seeds())))
 

@@ -37,7 +37,7 @@ BAD = ITEMS[40]
 FEW = ITEMS[34:46]
 ONCE = Counter(ITEMS)
 
-SETTINGS_STAY = {"parallel_cell": "A setting that an iteration makes stays, as in Python."}
+SETTINGS_STAY = dict.fromkeys(("parallel_cell", "workflow_cell"), "A setting that an item makes stays, as in Python.")
 PACKAGE = str(Path(mpreg_lab.__file__).parent)
 
 
@@ -183,7 +183,7 @@ def check_draws(loop, source):
         try:
             outcome = len(set(loop(work, items)))
         except RunError as error:
-            outcome = "random" in str(error) and "an error"
+            outcome = re.search("random|'model_", str(error)) and "an error"
 
         assert outcome in (len(items), "an error")
 

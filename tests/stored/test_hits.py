@@ -31,7 +31,8 @@ def without_stamps(results):
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", mostly_weekly(RELEASES))
 def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
-    assert_hits("cached_work.py", release, way, tmp_path)
+    # The step that lists the items of a result gave wrong ones for a generator that reuses its object.
+    assert_hits("cached_work.py", release, way, tmp_path, doubtful=["step for size in sizes if size"])
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -85,7 +86,7 @@ def assert_hits(program, release, way, tmp_path, wrong=(), doubtful=(), python="
     (tmp_path / "store").chmod(0o700)
     cached = answers_in(tmp_path, way)
     outdated = {case: cached.pop(case) for case in wrong}
-    repeated = {case: cached.pop(case) for case in doubtful}
+    repeated = {case: cached.pop(case) for case in doubtful if case in cached}
     if not has_fixture:
         # Another Python has other keys. It must compute the same values in that store, and then find them.
         run_in(tmp_path, program, way)

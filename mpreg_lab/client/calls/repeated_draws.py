@@ -86,7 +86,7 @@ class Draws:
         for name in {name for findings in find(printed, Findings) for name in findings.drawn}:
             is_argument = name.startswith(OF_ARGUMENTS)
             if name in self._drawn and not is_argument:
-                return _error(f"in {name}", "")
+                return _error(f"in {name.splitlines()[0]}", "")
             if name in self._drawn and name in self._passed.repeated:
                 return _error("in their arguments", ". Or pass each call its own: rng.spawn(n)")
             if not is_argument or len(self._drawn) < _MOST_KNOWN:

@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 import sys
 import weakref
+import zlib
 from contextlib import suppress
 from types import FunctionType, MethodType
 from typing import Any, NamedTuple
@@ -38,6 +39,7 @@ from .watch import Called, Watch, Work
 
 _LATER_ITEM = re.compile(r".+\[[1-9]\d*\]( \d+)?", re.DOTALL)
 """The name of a step of a loop, other than its first."""
+_ITSELF = "the function"
 _SEEDING = (("seed",), ("seed_instance",), ("manual_seed",))
 
 
@@ -112,8 +114,11 @@ class _Draws(Watch):
             elif id(found.generator) not in self._of_this_call:
                 warn_of_draws(self._function, step.run, found.name)
             # A single call may use up its own copy.
-            elif _LATER_ITEM.fullmatch(step.step) and not _holds_item(self._function):
-                warn_of_repeats(self._function, step.run)
+            elif not _holds_item(self._function):
+                if found.name != _ITSELF:  # What a partial binds can be made anew for each call.
+                    _note_draw(f"{found.name!r}\n{zlib.crc32(before)}")
+                if _LATER_ITEM.fullmatch(step.step):
+                    warn_of_repeats(self._function, step.run)
 
 
 def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
@@ -139,7 +144,7 @@ def _generators_of(function: Any) -> list[_Found]:
         found, generators[id(value)] = with_generators(value)
         return found
 
-    parts = Parts(read).add("the function", function)
+    parts = Parts(read).add(_ITSELF, function)
     # The notebook does not look for generators in the functions that the object of a method holds.
     is_plain = not any(type(layer) is MethodType for layer in layers_of(function))
     found = [
