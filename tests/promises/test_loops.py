@@ -168,7 +168,7 @@ def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loo
 
 def check_draws(loop, source):
     loop.define(source, "draw")
-    if loop.cell.entrance == "parallel_cell":  # It runs in order, so its items cannot wait for each other.
+    if loop.cell.entrance in ("parallel_cell", "workflow_cell"):  # It runs in order, so no item can wait for another.
         assert len(set(loop(loop.define("def work(item): return draw()"), FEW))) == len(FEW)
         return
     loop.notebook.update(starts=loop.starts, wait_for=wait_for)
@@ -183,7 +183,7 @@ def check_draws(loop, source):
         try:
             outcome = len(set(loop(work, items)))
         except RunError as error:
-            outcome = re.search("random|'model_", str(error)) and "an error"
+            outcome = "random" in str(error) and "an error"
 
         assert outcome in (len(items), "an error")
 
