@@ -45,7 +45,6 @@ def notebook(tmp_path_factory):
     ("call", "changed"),
     [
         ("with_argument()", "rng"),
-        ("with_argument(backend='multiprocessing')", "rng"),
         ("with_closure()", "rows"),
         ("with_own_items()", "row"),
         ("with_argument(1)", ""),
@@ -61,3 +60,15 @@ def test_tasks_that_get_no_copies_in_a_cached_step_run_again_if_they_change_some
 
     assert notebook.shell.user_ns["found"] == notebook.shell.ev(call)
     assert ("the tasks of joblib have shared an object" in seen.printed + seen.said) == bool(changed)
+
+
+@pytest.mark.skipif(ALL == 1, reason="plain Python has no workers either")
+def test_a_line_with_an_option_warns_of_such_tasks_also_as_a_hit(notebook):
+    notebook.begin(TASKS)
+    call = "with_argument(backend='multiprocessing')"  # In a notebook, these workers could not import the function.
+
+    for _ in range(2):
+        notebook.run(f"%%mpreg_workflow --cache -o run\nfound = {call} | retries(1)")
+
+        texts = [notice.text for notice in notebook.shell.user_ns["run"].notices if "joblib" in notice.text]
+        assert ["changed 'rng'" in text for text in texts] == [True]
