@@ -124,7 +124,7 @@ sys.stdin.read()
 
 def test_many_frames_need_few_files(monkeypatch):
     gc.collect()
-    monkeypatch.setattr(shared_memory, "_MOST_FRAMES", len(shared_memory._sizes) + 3)
+    monkeypatch.setattr(shared_memory, "_MOST_FRAMES", shared_memory._open_count() + 3)
     before = files()
 
     frames = [passed(b"%d" % i) for i in range(10)]  # Copied when there are too many.
