@@ -102,7 +102,8 @@ def test_a_cell_names_the_functions_whose_iterations_came_from_the_cache(noteboo
     second = notebook.run(cell)
 
     assert first.said == ""
-    asking, computing = second.said.splitlines()
+    *marks, asking, computing = second.said.splitlines()
+    assert ["not tracked (the network)" in mark for mark in marks] == [True, True]  # One for each loop that asks.
     assert "not sent again" in asking
     assert "3 iterations in statuses()" in asking
     assert computing == "4 iterations in computed() came from the cache."

@@ -203,7 +203,8 @@ def test_an_error_that_only_a_node_has_does_not_fail_the_cell(notebook, service)
         seen = notebook.compare(service.setup + setup, cell)
 
         assert seen.error is None, name
-        assert "in order" in seen.said, name
+        is_foreseen = any("default connection" in reason for reason in seen.reasons)  # No iteration is sent then.
+        assert is_foreseen or "in order" in seen.said, name
 
 
 def test_a_long_iteration_is_not_tried_again(notebook, service, monkeypatch):
