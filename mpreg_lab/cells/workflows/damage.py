@@ -27,7 +27,7 @@ class Doubt(NamedTuple):
     """Why some steps may not have done what their lines do in plain Python.
 
     Attributes:
-        groups: Those that must run in the notebook. Empty: the user has declared the difference, and gets a warning.
+        groups: The groups that must run in the notebook. Empty: the user has declared the difference.
         subject: What it is about. Each gets one message.
         text: That message, with a remedy.
         reason: Continues "line 3 must run once more, because".
@@ -59,7 +59,7 @@ class Apart(NamedTuple):
     """A variable that is a copy, whereas it shares objects with another one in plain Python.
 
     Attributes:
-        line: That of the statement which has made the copy.
+        line: The line of the statement that has made the copy.
         misses_change: Whether the two already have different values.
     """
 

@@ -72,8 +72,8 @@ class Statement:
         foreseen: The variables whose changes it is known to make. Each gets a new version or a message, or is unused.
         reached: The objects in each variable that it reads or assigns.
         late: The global variables of the functions that it may call.
-        changed_globals: Those of them that it changes or assigns, if it is a loop.
-        changed_on_threads: Those that it changes or assigns, if steps share them.
+        changed_globals: The global variables that it changes or assigns, if it is a loop.
+        changed_on_threads: The global variables that it changes or assigns, if steps share them.
         detached: The functions that must see the variables of the cell instead of their own global ones.
         returned: The objects in the variables that it assigns or changes.
         shared: Those of them that it makes reachable through several variables.

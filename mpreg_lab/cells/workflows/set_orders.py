@@ -74,7 +74,7 @@ class SetOrders:
         above: The statements that the notebook will run before the steps. Empty: `variables` has their values.
 
     Attributes:
-        functions: Those of the user that the steps reach.
+        functions: The functions of the user that the steps reach.
         uses: Where steps or their functions use the order of any set.
         of_copies: Those of them in which the set can be a copy.
     """

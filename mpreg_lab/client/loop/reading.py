@@ -67,7 +67,7 @@ class ItemReader:
         """Add all calls, or as many as the buffer has room for.
 
         Args:
-            function: That of the calls. None: this process does not have it.
+            function: The function of the calls. None: this process does not have it.
             wait: Waits for the last call so far, and returns whether further ones should follow.
         """
         iterables, self._iterables = self._iterables, []

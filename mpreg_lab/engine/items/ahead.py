@@ -27,7 +27,7 @@ class ReadAhead:
     """The iterators of one loop.
 
     Args:
-        functions: Those that do the work, as far as they are known.
+        functions: The functions that do the work, as far as they are known.
 
     Attributes:
         obstacle: Why no item may be read before the work of the last one has ended. It continues "the code that makes
