@@ -43,8 +43,8 @@ def watch_temporary_results(work: Work, called: Called) -> Watch | None:
 def _names_directory(*functions: Any) -> bool:
     try:
         references = Parts(only_code).follow(*(code for each in functions for code in only_code(each).references))
-    except Exception:  # noqa: BLE001  # It reads objects of the user.
-        return False
+    except Exception:  # noqa: BLE001  # It reads objects of the user. The results are checked in doubt.
+        return True
     codes = [each.__code__ for each in references.references if type(each) is FunctionType]
     return any(TemporaryDirectory.__name__ in mentions(code).names for code in codes)
 
