@@ -19,6 +19,7 @@ import difflib
 import os
 import re
 import sys
+import tempfile
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 
@@ -124,7 +125,9 @@ def execute(notebook: NotebookNode, folder: Path) -> NotebookNode:
 
     if any(SHOWS_PROGRESS in cell.metadata.get("tags", []) for cell in fresh.cells):
         client.on_cell_execute = set_progress
-    client.execute(env=os.environ | {"MPREG_PROGRESS": "off"})  # These outputs depend on the clock.
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as caches:  # The saved outputs are of a first run.
+        # Progress depends on the clock.
+        client.execute(env=os.environ | {"MPREG_PROGRESS": "off", "MPREG_CACHE_HOME": caches})
     return fresh
 
 

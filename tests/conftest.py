@@ -10,6 +10,7 @@ import sys
 from collections.abc import Callable, Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
+from tempfile import TemporaryDirectory
 from types import ModuleType
 
 import pytest
@@ -113,6 +114,21 @@ if sys.platform == "win32":
         from mpreg_lab.system import loops
 
         return {"node": loops.new_loop}
+
+
+def _own_cache_home() -> Iterator[None]:
+    with (
+        TemporaryDirectory(prefix="mpreg-cache-", ignore_cleanup_errors=True) as home,
+        pytest.MonkeyPatch.context() as patch,
+    ):
+        patch.setenv("MPREG_CACHE_HOME", home)
+        yield
+
+
+# Default stores never lie in the developer's cache folder. Each test has its own, and so have the kernels of a file.
+_cache_home_of_session = pytest.fixture(autouse=True, scope="session", name="_cache_of_session")(_own_cache_home)
+_cache_home_of_module = pytest.fixture(autouse=True, scope="module", name="_cache_of_module")(_own_cache_home)
+_cache_home_of_test = pytest.fixture(autouse=True, name="_cache_of_test")(_own_cache_home)
 
 
 @pytest.fixture(autouse=True, scope="module")

@@ -27,6 +27,9 @@ from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MpregError, require
 from mpreg_lab.examples import EXAMPLES, load, offer
 from mpreg_lab.protocol.messages import Described
+from mpreg_lab.store import Store, make_private
+from mpreg_lab.store.database import store_errors
+from mpreg_lab.store.default import current_store, describe
 from mpreg_lab.support import files
 from mpreg_lab.system import loops
 from mpreg_lab.system.machine import tune_memory_for_steps
@@ -115,6 +118,7 @@ def _node(options: argparse.Namespace) -> int:
         token_file=token_file,
         tls=tls,
         memory_limit_bytes=memory_limit_bytes(options.memory_limit),
+        store=_node_store(),
     )
     tune_memory_for_steps()
     loops.run(_until_interrupted(wanted))
@@ -142,6 +146,14 @@ def _status(options: argparse.Namespace) -> int:
             return await client.describe()
 
     print(status_text(asyncio.run(described()), width))
+    return 0
+
+
+def _store(options: argparse.Namespace) -> int:
+    store = current_store(options.folder)
+    if options.clear:
+        store.clear()
+    terminal.say(describe(store), sys.stdout)
     return 0
 
 
@@ -190,6 +202,16 @@ def _example(name: str) -> ModuleType:
         raise UsageError(f"unknown example {name!r}. Examples: {', '.join(EXAMPLES)}")
     require("examples", *EXAMPLES[name].needs, what=name)
     return load(name)
+
+
+def _node_store() -> Store | None:
+    """Return the store in MPREG_STORE. Raises StoreError if it cannot be used: a node would not say so later."""
+    if not (folder := os.environ.get("MPREG_STORE")):
+        return None
+    store = Store(folder)
+    with store_errors(store.folder):
+        make_private(store.folder)
+    return store
 
 
 def _node_token(options: argparse.Namespace) -> tuple[Secret | None, Path | None]:
@@ -254,7 +276,9 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("--worker-directory", action="store_true", help="with --dask: steps begin where workers run")
     run.add_argument("--connect", metavar="URL", help="run it on an existing cluster: the URL of any node")
     run.add_argument("--timeout", type=_seconds, metavar="SECONDS", help="cancel the run after this time")
-    run.add_argument("--store", metavar="FOLDER", help="keep runs and cached results there (default: MPREG_STORE)")
+    run.add_argument(
+        "--store", metavar="FOLDER", help="keep runs and cached results there (default: see the command store)"
+    )
     run.add_argument("--cache", action="store_true", help="run only the steps that are outdated")
     run.add_argument("--dry-run", action="store_true", help="only say which steps would run, and why")
     run.add_argument("--check", action="store_true", help="compute the cached steps again; fail if a result differs")
@@ -284,6 +308,12 @@ def _parser() -> argparse.ArgumentParser:
     status.add_argument("url", metavar="URL", help="the URL of any node")
     _add_secrets(status)
     status.set_defaults(act=_status)
+    store = commands.add_parser("store", help="show where the cache and the saved runs are, and their size")
+    store.add_argument(
+        "folder", nargs="?", metavar="FOLDER", help="default: MPREG_STORE, or the store of the working directory"
+    )
+    store.add_argument("--clear", action="store_true", help="remove the cached results, and the runs that have ended")
+    store.set_defaults(act=_store)
     lab = commands.add_parser(
         "lab",
         help="open JupyterLab on the first tutorial",

@@ -18,6 +18,7 @@ from mpreg_lab import terminal
 from mpreg_lab.cells.workflows.notation import format_error
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.base_cluster import use_default_store
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, value_of
@@ -32,7 +33,7 @@ from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.log import RunLog
 from mpreg_lab.view.reports.state import headline, took
 from mpreg_lab.view.reports.text import closing_text, progress_text, run_text
-from mpreg_lab.workflow.cache_options import with_cache
+from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.notices import NoticeKind
@@ -78,6 +79,8 @@ def _run(options: argparse.Namespace, answers: list[object]) -> int:
         workflow = _parsed(text, options.file, variables, settings)
         workflow = with_cache(workflow) if options.cache else workflow
         with _target(options, offered) as target:
+            if options.check or any(step.cache for step in every_step(workflow)):
+                use_default_store(target.submitter)
             if offered is not None and not isinstance(target, Client):
                 offer(target, offered.functions)
             if options.dry_run:
@@ -110,9 +113,6 @@ def _check_options(options: argparse.Namespace) -> None:
                 if path.samefile(files.user_path(source)):
                     raise UsageError(f"cannot write the report {options.report}: it would overwrite {source}")
         options.report = path.absolute()  # Steps on threads can change the directory.
-    store = os.environ.get("MPREG_STORE") if options.store is None else options.store
-    if (options.cache or options.check) and not (store or options.connect):
-        complain("without --store FOLDER, the cache starts empty and is lost when this command ends")
 
 
 def _text_of(file: str) -> str:

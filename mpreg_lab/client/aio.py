@@ -591,7 +591,7 @@ class AsyncClient:
             if isinstance(error, MpregError):
                 check_arguments(plan.workflow.steps, check_wholly)
             raise
-        if self.runs.stored is not None:
+        if (listed or self.runs.stored is not None) and self.runs._store_for(run) is not None:
             run.produced = values
         if listed:
             self.runs.add(run)
@@ -620,7 +620,7 @@ class AsyncClient:
         values: dict[int, Payload | RemoteResult] = RangeValues(payload_of) if is_loop else {}
         local = LocalRun(NO_STEPS, run.record, values, run._shares) if peer.connection.carries_objects else None
         run.copies_results, run.lazy, run.can_define = not self._share_values, True, self._functions is not None
-        if self.runs.stored is not None and run.is_listed:
+        if run.is_listed and self.runs._store_for(run) is not None:
             run.produced = values
         contexts[run.id] = run._contexts
         run.at_end(partial(contexts.pop, run.id, None))
@@ -759,6 +759,11 @@ class RunOwner:
     def has_lasting_cache(self) -> bool:
         """Whether cached results remain when this process ends: in a store, or on nodes that it has not started."""
         return self._client.runs.stored is not None or self._client._functions is None or bool(self._client.url)
+
+    @property
+    def has_default_store(self) -> bool:
+        """Whether they remain in the default store, unless they are replies from the network."""
+        return self._client.runs._default is not None
 
     def open(self, run: RowRun) -> bool:
         return self._client._open(run)

@@ -15,7 +15,7 @@ from itertools import count, zip_longest
 from os import PathLike
 from typing import TYPE_CHECKING, Any, ClassVar, Protocol, Self, TypeVar, cast, overload
 
-from mpreg_lab import runtime
+from mpreg_lab import runtime, terminal
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import async_variant, hide_internal_frames, in_a_thread
 from mpreg_lab.client.calls.starter import Starter
@@ -27,11 +27,11 @@ from mpreg_lab.client.verbs import Verbs
 from mpreg_lab.client.watch import StatusWatch
 from mpreg_lab.engine.per_node import PerNode, clear_here, family_to_clear, per_node
 from mpreg_lab.engine.settings import unfinished_imports
-from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError
+from mpreg_lab.errors import ClusterSpecError, ClusterStoppedError, StoreError
 from mpreg_lab.node.functions import BUILTINS, function_name, is_async
 from mpreg_lab.protocol.messages import Described, Member, is_mpreg_server
 from mpreg_lab.support.loop_thread import LoopThread
-from mpreg_lab.system import after_fork
+from mpreg_lab.system import IN_BROWSER, after_fork
 from mpreg_lab.transport.auth import TokenFile
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, StepName
 from mpreg_lab.values.inspection.imported_notebooks import notebooks_without_module
@@ -43,6 +43,7 @@ from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
 
+from .default_store import DefaultStores
 from .launcher import EntryDialer, Launcher, ListenConfig, all_done
 from .loop_threads import LoopThreads
 from .sending.functions import FunctionRegistry
@@ -53,6 +54,7 @@ from .spec import resource_names
 if TYPE_CHECKING:
     from mpreg_lab.client.loop.apply import PandasEngine
     from mpreg_lab.client.stored_runs.saving import StoredRuns
+    from mpreg_lab.node.node import Node
     from mpreg_lab.store import Store
 
 F = TypeVar("F", bound=Callable[..., Any])
@@ -114,10 +116,11 @@ class BaseCluster(Verbs):
             older.stop()
         self.name = name
         self.store = None if stored_runs is None else stored_runs.store
-        """The saved runs. None: runs are not saved."""
+        """The saved runs and the cache. None: it has no store, and no cell has used the default one."""
         self.cluster_id = ClusterId(cluster_id or f"{name}-{runtime.token_hex(4)}")
         """The id that nodes from elsewhere must have to join."""
         self._stored_runs = stored_runs
+        self._default_stores = DefaultStores()
         self._threads = LoopThreads(self.store)
         self._number = next(_launches)
         self._other_runs = Runs()
@@ -145,7 +148,15 @@ class BaseCluster(Verbs):
         self._registry = FunctionRegistry(self._launcher, self._loop, by_code=by_code)
         self._token_file = TokenFile(self.cluster_id, listen.token)
         self._watch = watch
-        parts = self._loop, self._launcher, self._token_file, watch, self._stored_runs, self._threads
+        parts = (
+            self._loop,
+            self._launcher,
+            self._token_file,
+            watch,
+            self._stored_runs,
+            self._default_stores,
+            self._threads,
+        )
         self._finalizer = weakref.finalize(self, _shut_down, *parts)
         with ExitStack() as cleanup:
             cleanup.callback(self._finalize)
@@ -167,6 +178,31 @@ class BaseCluster(Verbs):
             self._aio.runs = Runs(self._stored_runs)
         self._clusters[self.name] = self
         _launched.add(self)
+
+    def _default_runs(self) -> StoredRuns | None:
+        """Return the runs in the default store of the working directory. None: the cluster does not use that store."""
+        if not self._default_stores.are_allowed or IN_BROWSER:
+            return None
+        from mpreg_lab.store.default import default_store  # It imports SQLite.
+
+        return self._default_stores.runs_in(default_store(), self.submitter)
+
+    def _use_default_store(self) -> None:
+        """From now on, keep the cache and the runs that use it in the default store, unless there is another."""
+        try:
+            runs = self._default_runs()
+        except StoreError as error:
+            terminal.warn(f"{error}. Until then, the cache ends with the kernel")
+            return
+        if runs is not None:
+            self.store, self._aio.runs._default = runs.store, runs
+            cache = str(runs.store.cache.folder), runs.store.max_bytes
+            self._threads.use_default_store(cache)
+            for node in self._nodes_here():
+                node.use_default_store(cache)
+
+    def _nodes_here(self) -> Sequence[Node]:
+        return self._launcher.nodes_here
 
     async def _connect(self, *, share_values: bool) -> None:
         self._aio = AsyncClient.over(
@@ -490,6 +526,12 @@ def _note_fork() -> None:
 after_fork(_note_fork)
 
 
+def use_default_store(submitter: Starter) -> None:
+    """Let the cluster of a submitter keep its cache in the default store, unless it has another or runs elsewhere."""
+    if isinstance(cluster := submitter.cluster(), BaseCluster):
+        cluster._use_default_store()
+
+
 def open_store(store: str | PathLike[str] | Store | None) -> StoredRuns | None:
     """Return the runs of a store. None: that of the environment variable MPREG_STORE, if there is one."""
     store = os.environ.get("MPREG_STORE") if store is None else store
@@ -510,11 +552,12 @@ def _shut_down(
     token_file: TokenFile,
     watch: StatusWatch,
     stored_runs: StoredRuns | None,
+    default_stores: DefaultStores,
     threads: LoopThreads,
 ) -> None:
     if loop.here:
         # The last reference was released on the loop, which cannot wait for its own end.
-        arguments = (loop, launcher, token_file, watch, stored_runs, threads)
+        arguments = (loop, launcher, token_file, watch, stored_runs, default_stores, threads)
         runtime.Thread(target=_shut_down, args=arguments, daemon=True).start()
         return
     token_file.remove()
@@ -523,7 +566,8 @@ def _shut_down(
         # Do this first, so that the views show a stopped cluster, not one with dead nodes.
         loop.call_soon(watch.close)
         # Before the nodes end, because they have the results.
-        saves = stored_runs is not None and stored_runs.finish(_SAVE_S)
+        savers = default_stores.runs if stored_runs is None else [stored_runs]
+        savers = [saver for saver in savers if saver.finish(_SAVE_S)]
         threads.stop()
         handles = dict.fromkeys((*launcher.entries, *launcher.handles.values()))
         loop.call(all_done(handle.stop() for handle in handles))
@@ -531,8 +575,8 @@ def _shut_down(
         loop.stop()
         for handle in handles:
             handle.join_threads(_THREADS_END_S)
-        if stored_runs is not None and saves:
-            stored_runs.finish(_SAVE_S)
+        for saver in savers:
+            saver.finish(_SAVE_S)
 
 
 _BUILTIN_NAMES = frozenset(function.__name__ for function in BUILTINS)

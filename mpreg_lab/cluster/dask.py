@@ -30,6 +30,7 @@ from .spec import MAX_NODES, NodeSpec, check_name, memory_limit_bytes, node_spec
 
 if TYPE_CHECKING:
     from mpreg_lab.client.runs.run import Run
+    from mpreg_lab.node.node import Node
     from mpreg_lab.store import Store
 
     from .dask_pool.launcher import DaskLauncher
@@ -118,6 +119,7 @@ class DaskCluster(BaseCluster):
             check_name(name, "the name of a cluster")
         stored_runs = open_store(store)
         super().__init__(name if name is not None else f"dask-{next(_numbers)}", stored_runs)
+        self._default_stores.are_allowed = store is None and stored_runs is None
         entry = NodeSpec(
             NodeName(CLIENT),
             slots=0,
@@ -377,6 +379,9 @@ class DaskCluster(BaseCluster):
         if not self._is_far or not self.running or not self.has_run(run):
             return None
         return self._loop.call(self._launcher.pool.empty_copies(run.id, steps), doing="a cell")
+
+    def _nodes_here(self) -> Sequence[Node]:
+        return self._launcher._here.nodes_here
 
     def _check_placement(self, function: FunctionName, held: frozenset[Resource], only: frozenset[str] | None) -> None:
         """Accept all resources, because workers that hold them may join later."""

@@ -27,6 +27,7 @@ from .spec import NodeSpec
 
 if TYPE_CHECKING:
     from mpreg_lab.client.calls.starter import Starter
+    from mpreg_lab.node.node import Node
     from mpreg_lab.store import Store
 
 NODE = NodeName("threads")
@@ -46,6 +47,8 @@ class LoopThreads:
     def __init__(self, store: Store | None) -> None:
         self.client: Client | None = None
         self._store = store
+        self._default_cache: tuple[str, int] | None = None
+        self._node: Node | None = None
         self._borrowed: set[FunctionName] = set()
         self._lock = runtime.Lock()
         self._cleanup = ExitStack()
@@ -75,6 +78,13 @@ class LoopThreads:
             self._borrowed = wanted
             return client
 
+    def use_default_store(self, cache: tuple[str, int]) -> None:
+        """Cache results in the default store. See `NodeSpec.cache`."""
+        with release_slot(), self._lock:
+            self._default_cache = cache
+            if self._node is not None:
+                self._node.use_default_store(cache)
+
     def _acting_for(self, cluster: Starter) -> Client:
         if self.client is None:
             self.client = self._start(share_values=cluster.aio._share_values)
@@ -84,7 +94,7 @@ class LoopThreads:
     def stop(self) -> None:
         """Stop the node if it is running. Its calls are cancelled."""
         with self._lock:
-            self.client = None
+            self.client = self._node = None
             cleanup = self._cleanup.pop_all()
         cleanup.close()
 
@@ -103,6 +113,9 @@ class LoopThreads:
             cleanup.callback(_stop, launcher, loop)
             client = Client.on(loop, loop.call(_launch(spec, launcher, loop)))
             self._cleanup = cleanup.pop_all()
+        (self._node,) = launcher.nodes_here
+        if self._default_cache is not None:
+            self._node.use_default_store(self._default_cache)
         return client
 
 

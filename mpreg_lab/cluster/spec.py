@@ -30,6 +30,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
         memory_limit_bytes: None: there is no limit.
         store: The folder for results that leave memory. None: that for temporary files.
         environment: The variables that its process has, whatever those of the launcher are.
+        takes_default_store: Whether it caches results in the folder that a call names. See `Caching.folder`.
     """
 
     name: NodeName
@@ -41,6 +42,7 @@ class NodeSpec(msgspec.Struct, frozen=True):
     memory_limit_bytes: int | None = None
     store: str | None = None
     environment: tuple[tuple[str, str], ...] = ()
+    takes_default_store: bool = False
 
 
 def default_slots() -> int:

@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Mapping, Sequenc
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Any, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 from urllib.parse import urlsplit
 
 import msgspec
@@ -37,6 +37,9 @@ from .inprocess import InProcessLauncher
 from .launcher import ListenConfig, cluster_token
 from .spec import NodeSpec
 
+if TYPE_CHECKING:
+    from mpreg_lab.store import Store
+
 T = TypeVar("T")
 
 _LISTED = 12
@@ -59,6 +62,7 @@ class StandaloneNode(msgspec.Struct, frozen=True):
         token_file: The file for the token of a new cluster. None: a temporary file that is removed when the node ends.
         tls: The certificate of the node and the trusted authorities.
         memory_limit_bytes: None: there is no limit.
+        store: Keeps its cached results. None: they are only in memory.
     """
 
     url: str
@@ -71,6 +75,7 @@ class StandaloneNode(msgspec.Struct, frozen=True):
     token_file: Path | None = None
     tls: Tls | None = None
     memory_limit_bytes: int | None = None
+    store: Store | None = None
 
 
 async def run_node(wanted: StandaloneNode, report: Callable[[str], object], leave: asyncio.Event) -> None:
@@ -204,9 +209,10 @@ async def _open(wanted: StandaloneNode, name: NodeName, cluster_id: ClusterId, t
     """Run the node with its functions while the context is active."""
     listen = ListenConfig(token, url=wanted.url, tls=wanted.tls)
     launcher = InProcessLauncher(cluster_id, listen=listen, transport="ws", others_in_processes=True, owns_process=True)
-    handle = await launcher.start(
-        NodeSpec(name, wanted.resources, wanted.slots, memory_limit_bytes=wanted.memory_limit_bytes)
-    )
+    spec = NodeSpec(name, wanted.resources, wanted.slots, memory_limit_bytes=wanted.memory_limit_bytes)
+    if (store := wanted.store) is not None:
+        spec = msgspec.structs.replace(spec, cache=(str(store.cache.folder), store.max_bytes), store=str(store.folder))
+    handle = await launcher.start(spec)
     node = handle.node
     node.peers.change(is_standalone=True)
     known = TokenFile(cluster_id, token)

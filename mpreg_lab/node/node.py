@@ -235,6 +235,14 @@ class Node:
         """Let another node keep the cached results that are in no store, so that they outlive this one."""
         self._cache.kept_by = node
 
+    def use_default_store(self, cache: tuple[str, int]) -> None:
+        """Cache results in the default store, and ask other nodes to do so. See `NodeSpec.cache`."""
+        self._cache.use_default(cache)
+
+    def follow_default_store(self) -> None:
+        """Use the default store that an entry node names. It must be on the same machine."""
+        self._cache.follows_default = True
+
     def attach(self, pool: Workers) -> None:
         """Let a pool execute the steps that the router gives to it. This node keeps the cache for its workers."""
         self.sender.workers.append(pool)

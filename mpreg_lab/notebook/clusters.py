@@ -6,10 +6,12 @@ exist or is of the wrong kind, all functions raise an MpregError.
 
 from __future__ import annotations
 
+import os
 import shlex
 from collections import deque
 from collections.abc import Callable, Iterable
-from typing import Any, NamedTuple
+from contextlib import suppress
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab import terminal
 from mpreg_lab.client.history import MAX_KEPT, Entry, Runs, SavedRun
@@ -19,8 +21,9 @@ from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.local import AUTOMATIC, AUTOMATIC_THREADS, Launched, LocalCluster, find_cluster, running_clusters
 from mpreg_lab.cluster.sending.guest_functions import difference, offers_of
 from mpreg_lab.cluster.spec import MAX_NODES
-from mpreg_lab.errors import MagicError, NoClusterError, RoutingError
+from mpreg_lab.errors import MagicError, NoClusterError, RoutingError, StoreError
 from mpreg_lab.protocol.messages import Member
+from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.inspection.callees import identity
 from mpreg_lab.workflow.cache_options import every_step
@@ -30,6 +33,9 @@ from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.work_graph import width_of
 
 from . import settings
+
+if TYPE_CHECKING:
+    from mpreg_lab.store import Store
 
 AnyCluster = Launched | Client
 """All clusters that accept workflows from a cell."""
@@ -161,21 +167,59 @@ class Notebook(NamedTuple):
     def runs(self, cluster: str | None) -> Runs:
         """Return the history of a cluster. That of the default one also has the cells that ran in order."""
         if cluster or not (cells := self.names.get(_CELL_RUNS)):
-            return self.cluster(cluster).runs
+            return Runs() if self.has_no_cluster(cluster) else self.cluster(cluster).runs
         running = running_cluster(self, None)
         return (Runs() if running is None else running.runs)._with_cells(cells)
+
+    def has_no_cluster(self, wanted: str | None) -> bool:
+        """Return whether none is running, and none is named."""
+        return not (wanted or settings.current.cluster or running_clusters())
+
+    def history(self, cluster: str | None) -> Runs:
+        """Like `runs`, after the runs that other kernels and jobs have left in the store."""
+        runs = self.runs(cluster)
+        earlier = None
+        with suppress(StoreError):  # There is no default store.
+            if not self.has_no_cluster(cluster):
+                owner = self.cluster(cluster)
+                earlier = None if isinstance(owner, Client) else owner._default_runs()
+            elif (store := self.store(None)) is not None:
+                from mpreg_lab.client.stored_runs.saving import StoredRuns  # It imports SQLite.
+
+                earlier = StoredRuns(store)
+        return runs if earlier is None or not len(saved := Runs(earlier)) else saved + runs
+
+    def store(self, cluster: str | None) -> Store | None:
+        """Return the store in which a cell would keep its cache. None: its cluster has none here."""
+        if not self.has_no_cluster(cluster):
+            if isinstance(owner := self.cluster(cluster), Client):
+                return None
+            return owner.store if (default := owner._default_runs()) is None else default.store
+        if IN_BROWSER and not os.environ.get("MPREG_STORE"):
+            return None
+        from mpreg_lab.store.default import current_store  # It imports SQLite.
+
+        return current_store()
+
+    def _numbered(self, number: int, cluster: str | None) -> SavedRun:
+        runs = self.runs(cluster)
+        if not -len(runs) <= number < 0:  # Most commands mean the last run, and need not read the store.
+            own, runs = len(runs), self.history(cluster)
+            if len(runs) > own and self.has_no_cluster(cluster):
+                automatic_cluster(calls=None)  # A saved run belongs to a cluster, on which it can run again.
+                runs = self.history(cluster)
+        owner = running_cluster(self, cluster)
+        if number >= len(runs) and isinstance(owner, Launched) and not isinstance(owner, ConnectedCluster):
+            runs += owner.other_runs  # in the order of %mpreg runs --all
+        try:
+            return runs[number]
+        except IndexError as exc:
+            raise MagicError(f"{exc}. %mpreg runs lists them" if len(runs) else str(exc)) from exc
 
     def run(self, word: str, cluster: str | None) -> SavedRun:
         """Return a run by variable, or by its number in the history of a cluster."""
         if word.removeprefix("-").isdecimal():
-            number, runs = int(word), self.runs(cluster)
-            owner = running_cluster(self, cluster)
-            if number >= len(runs) and isinstance(owner, Launched) and not isinstance(owner, ConnectedCluster):
-                runs += owner.other_runs  # in the order of %mpreg runs --all
-            try:
-                return runs[number]
-            except IndexError as exc:
-                raise MagicError(f"{exc}. %mpreg runs lists them" if len(runs) else str(exc)) from exc
+            return self._numbered(int(word), cluster)
         held = self.names.get(normal_name(word))
         if isinstance(held, SavedRun):
             return held
@@ -198,19 +242,18 @@ def start(notebook: Notebook, line: str, variable: str, name: str, **options: An
         options: Those of LocalCluster.
     """
     older = [cluster for cluster in running_clusters() if cluster.name == name]
-    had_store = any(cluster.store is not None for cluster in older)
+    had_store = any(cluster._stored_runs is not None for cluster in older)
     check_variable(notebook, line, variable)
     cluster = LocalCluster(name=name, **options)
+    if cluster.submitter.caches:
+        cluster._use_default_store()
     stop(each for each in older if each._is_connection)
     keep(notebook, variable, cluster)
     if older:
         text = f"The cluster {name!r} was stopped and replaced."
         text += " If you had registered functions on it, register them again."
-        if had_store and cluster.store is None:
-            text += (
-                " The new cluster has no store, so its cache ends with the kernel. To keep the cache, add --store "
-                "again."
-            )
+        if had_store and cluster._stored_runs is None:
+            text += " The new cluster does not have its store. To keep the cache, add --store again."
         notebook.say(text)
     return cluster
 

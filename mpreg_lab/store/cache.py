@@ -50,6 +50,8 @@ class CacheFolder:
         self.shared = SharedFiles(self._store)
         self._counts_blocks = self._store / "cache-counts-blocks"
         """Releases up to 0.4.0 limited the lengths of the files. Their caches keep that limit, so they lose nothing."""
+        self.problem = ""
+        """Why the last result was not saved. Empty: it was."""
         self._may_be_new = True
         self._unchecked_bytes = max_bytes
         """How much was written since the size was last checked."""
@@ -97,7 +99,7 @@ class CacheFolder:
         Args:
             notes: The number of buffers at the end that are about the value, and not a part of it.
         """
-        with suppress(OSError, StoreError):
+        try:
             if os.access(self._prefix, os.F_OK):
                 check_private(self._store)
             else:
@@ -120,8 +122,24 @@ class CacheFolder:
             self._unchecked_bytes += len(packed[0]) + sum(map(len, packed[1])) + BLOCK_BYTES
             if self._unchecked_bytes > self.max_bytes // 20:
                 self._remove_oldest()
+        except StoreError as exc:
+            self.problem = str(exc)
+        except OSError as exc:
+            self.problem = f"the store {str(self._store)!r} cannot be written: {exc.strerror or exc}"
+        else:
+            self.problem = ""
             return True
         return False
+
+    def remove(self, key: str) -> None:
+        """Remove a result, if that is possible."""
+        if self.has(key):
+            with suppress(OSError):
+                digest = self._digest(key)
+                remove(self.folder / key)
+                if digest is not None:
+                    remove(self.folder / f"{key}.{digest}")
+                    self.shared.remove_unused([digest])
 
     def clear(self) -> None:
         remove_folder(self.folder)

@@ -9,10 +9,12 @@ from __future__ import annotations
 
 import inspect
 import secrets
+import tempfile
 import traceback
 import warnings
 from collections.abc import Awaitable, Callable, Generator, Iterator
 from contextlib import ExitStack, nullcontext, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -56,12 +58,13 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_collectstart(collector: pytest.Collector) -> None:
-    """Let nbval ignore the parts of views and messages that differ between releases."""
+    """Let nbval ignore the parts of views and messages that differ between releases, and isolate the cache."""
     patterns = getattr(collector, "sanitize_patterns", None)
     if patterns is not None:
         from .saved_outputs import PATTERNS
 
         patterns.update(PATTERNS)
+        vars(collector)["setup"] = partial(_with_own_cache, collector, collector.setup)
 
 
 def pytest_itemcollected(item: Any) -> None:
@@ -80,6 +83,15 @@ def pytest_itemcollected(item: Any) -> None:
         return
     sources = [cell.source for cell in cells if cell.cell_type == "code"]
     item.compare_outputs = CellComparison(item.compare_outputs, source, sources, patterns, is_plain(source, sources))
+
+
+def _with_own_cache(notebook: pytest.Collector, start_kernel: Callable[[], None]) -> None:
+    """Start the kernel of nbval with an empty default store. Otherwise, a second test would only see cached steps."""
+    home = tempfile.TemporaryDirectory(prefix="mpreg-cache-", ignore_cleanup_errors=True)
+    notebook.config.add_cleanup(home.cleanup)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MPREG_CACHE_HOME", home.name)
+        start_kernel()
 
 
 @pytest.hookimpl(wrapper=True)

@@ -129,6 +129,7 @@ LIBRARIES = {
     "pytest_asyncio": ("testing",),
     "shelve": (),
     "sklearn": ("examples.ml_inference",),
+    "platformdirs": ("store.default",),
     "threadpoolctl": ("engine.settings.thread_pools",),
     "tornado": ("notebook.kernel.waiting",),
     "typing_extensions": (),  # only for type checkers, which bring it along

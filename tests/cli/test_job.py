@@ -139,11 +139,11 @@ def test_a_check_fails_if_a_result_differs_and_is_partial_if_nothing_is_cached(j
     assert job("a = scale(1)", "--check", *store)[0] == 0
 
 
-def test_a_cache_without_a_store_is_pointed_out(job: Job):
-    code, _, err = job("a = scale(1)", "--cache")
+def test_the_cache_needs_no_store_and_can_do_without_one(job: Job):
+    first = job("a = draw()", "--cache", "--json")
 
-    assert code == 0
-    assert "--store" in err
+    assert job("a = draw()", "--cache", "--json") == first == (0, first[1], "")
+    assert job("a = draw()", "--cache", "--json", "--store", "") != first
 
 
 @pytest.mark.parametrize("functions", ["job_steps.py", "job_steps"])

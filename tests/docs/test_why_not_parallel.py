@@ -33,7 +33,7 @@ def output_of(client, cell):
 def kernel(tmp_path_factory):
     # The test suite configures the package through the environment, and a reader does not.
     environment = {name: value for name, value in os.environ.items() if not name.startswith("MPREG_")}
-    environment["MPREG_LAB_STRICT_VIEWS"] = "1"
+    environment |= {"MPREG_LAB_STRICT_VIEWS": "1", "MPREG_CACHE_HOME": os.environ["MPREG_CACHE_HOME"]}
     manager, client = start_new_kernel(kernel_name="python3", cwd=tmp_path_factory.mktemp("cells"), env=environment)
     try:
         output_of(client, SETUP)

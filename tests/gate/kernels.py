@@ -159,6 +159,7 @@ class Kernel:
         return kept | {
             "PYTHONPATH": os.pathsep.join(path),
             "IPYTHONDIR": str(self._home / "ipython"),
+            "MPREG_CACHE_HOME": str(self._home / "caches"),  # The folder of each program has its own store in it.
             "MPREG_LAB_STRICT_VIEWS": "1",
             # Sets of strings then have the same order in all kernels, and in the records. `_start` removes it.
             "PYTHONHASHSEED": "0",

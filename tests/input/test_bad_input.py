@@ -71,7 +71,6 @@ WITHOUT_CLUSTER = {
     "its functions": "%mpreg functions",
     "stopping it": "%mpreg stop",
     "its view": "%mpreg view",
-    "its runs": "%mpreg compare",
 }
 
 

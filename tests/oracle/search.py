@@ -142,6 +142,7 @@ def _run_kernel(folder: Path, programs: list[Program], session: int, findings: F
     inherited = [Path(path).resolve() for path in os.environ.get("PYTHONPATH", "").split(os.pathsep) if path]
     environment = {
         **{name: value for name, value in os.environ.items() if not name.startswith(("MPREG_", "DASK_", "PYTEST_"))},
+        "MPREG_CACHE_HOME": str(folder / "caches"),
         "MPREG_LAB_STRICT_VIEWS": "1",
         "MPREG_PROGRESS": "off",  # Advice after a slow cell would differ from the output of plain Python.
         "PYTHONPATH": os.pathsep.join(map(str, [folder / "site-packages", *inherited, HERE.parents[1]])),

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from tests.support.environments import ROOT, UV
 
-_NEEDED = ("cloudpickle", "msgspec", "psutil", "threadpoolctl", "websockets", "xxhash")
+_NEEDED = ("cloudpickle", "msgspec", "platformdirs", "psutil", "threadpoolctl", "websockets", "xxhash")
 
 
 def installed_pythons() -> dict[int, str]:

@@ -62,7 +62,8 @@ def _read() -> _Surroundings:
         directory = str(Path.cwd())
     except FileNotFoundError:
         directory = None
-    return {**os.environ, _DIRECTORY: directory}
+    # `conftest.py` changes the home of default stores for each file.
+    return {**os.environ, _DIRECTORY: directory, "MPREG_CACHE_HOME": None}
 
 
 def _changes_since(before: _Surroundings) -> _Surroundings:

@@ -26,7 +26,7 @@ from mpreg_lab.client.calls.inputs import unpacked
 from mpreg_lab.client.calls.lookups import check_lookups
 from mpreg_lab.client.calls.repeated_draws import PassedGenerators
 from mpreg_lab.client.calls.set_orders import SetOrders
-from mpreg_lab.client.calls.submitter import Submitter, with_futures_as_references
+from mpreg_lab.client.calls.submitter import with_futures_as_references
 from mpreg_lab.client.runs.changed_files import may_change_files
 from mpreg_lab.client.runs.items import Items
 from mpreg_lab.client.runs.rows import RowRun
@@ -102,7 +102,9 @@ class ItemAdder:
         self._pending = pending
         self._so_far = so_far
         self._batch_size = _batch_size(call)
-        self._of_loop = _of_loop(self._client, call.settings, is_in_open_run=fan_out.open_run is not None)
+        self._of_loop = _of_loop(
+            call.settings, is_saved=fan_out.runs.are_saved, is_in_open_run=fan_out.open_run is not None
+        )
         if _may_share_files(call, owner):
             self._of_loop = replace(self._of_loop, notes_files=True)
         self.notes: set[str] = set()
@@ -295,14 +297,14 @@ def _may_share_files(call: CommonCall, owner: RunOwner) -> bool:
     return 1 not in (call.settings.n_jobs, call.options.get("limit")) and may_change_files(call.called(owner))
 
 
-def _of_loop(client: Submitter, settings: LoopSettings, *, is_in_open_run: bool) -> OfLoop:
+def _of_loop(settings: LoopSettings, *, is_saved: bool, is_in_open_run: bool) -> OfLoop:
     """Return how the nodes treat the arguments and results of the items."""
     is_watched = settings.threads and not settings.share_values
     of_loop = OfLoop(settings.share_values, watched=_WATCHED_ITEMS if is_watched else 0)
     if is_in_open_run:  # Later steps may need the results on their nodes.
         return of_loop
     # With a store, the run keeps the results that were yielded.
-    range_bytes = _RANGE_BYTES if client.aio.runs.stored is None else 0
+    range_bytes = 0 if is_saved else _RANGE_BYTES
     return replace(of_loop, result_bytes=_RESULT_BYTES, range_bytes=range_bytes)
 
 

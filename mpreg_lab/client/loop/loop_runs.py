@@ -38,6 +38,7 @@ class LoopRuns:
         context: The settings of all items.
         is_listed: Whether the history and the store have its own runs.
         is_endless: Whether items can follow without a limit. It then begins new runs, so that the tables stay small.
+        is_cached: Whether the items use the cache.
         current: Its own run that accepts items. None: the next items begin one.
     """
 
@@ -45,7 +46,14 @@ class LoopRuns:
     context: CallerContext
     is_listed: bool
     is_endless: bool
+    is_cached: bool = False
     current: MapRun | None = None
+
+    @property
+    def are_saved(self) -> bool:
+        """Whether a store needs the results."""
+        runs = self.client.aio.runs
+        return runs.stored is not None or (self.is_cached and runs._default is not None)
 
     def own_run(self, name: str, on_new: Callable[[MapRun], object] = lambda _: None) -> MapRun:
         """Return the run for further items."""
@@ -54,7 +62,7 @@ class LoopRuns:
             return run
         self.close()
         self.current = run = MapRun(RunOwner(self.client.aio), name, self.context)
-        run.is_listed = self.is_listed
+        run.is_listed, run._is_cached_loop = self.is_listed, self.is_cached
         on_new(run)
         self.client.calls.add(run)
         self.client.keep_cluster_for(run)
@@ -97,7 +105,7 @@ class LoopRuns:
         values: list[Any] = []
         with suppress(Exception):  # `take` raises it when its turn has come.
             values += loaded
-        if self.client.aio.runs.stored is None and (tuple in kinds or max(map(length_hint, taken)) > _KEPT_BYTES):
+        if not self.are_saved and (tuple in kinds or max(map(length_hint, taken)) > _KEPT_BYTES):
             by_key = enumerate(taken[: len(values)], keys.start)
             large = [key for key, result in by_key if _is_large(result)]
             for key in large:
@@ -113,7 +121,7 @@ class LoopRuns:
         if self.is_listed:
             if self.is_endless and is_own(run) and key in run.queue.steps and not is_small(run.queue.steps[key].args):
                 run.queue.steps[key] = without_arguments(run.queue.steps[key])
-            if self.client.aio.runs.stored is not None or is_small(value):  # A store may still have to save it.
+            if self.are_saved or is_small(value):  # A store may still have to save it.
                 return run.keep_value(name, value)
         if not self.is_listed and not is_own(run):
             run.taken[name] = b""  # See `RowRun.result_of`.

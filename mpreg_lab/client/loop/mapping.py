@@ -185,7 +185,8 @@ class MapLoop:
         is_endless = buffersize is not None
         self._client = client
         self._owner = owner = RunOwner(client.aio)
-        runs = LoopRuns(client, CallerContext(), is_listed=True, is_endless=is_endless)
+        is_cached = bool(client.with_cache(options or {}).get("cache"))
+        runs = LoopRuns(client, CallerContext(), is_listed=True, is_endless=is_endless, is_cached=is_cached)
         self._limits = WaitLimits(timeout)
         name = function if isinstance(function, str) else name_of(function)
         self.progress = Progress(settings.desc or name, grows=is_endless, is_shown=settings.progress)

@@ -61,6 +61,8 @@ class RowRun(Run):
     _has_ranges = False
     is_listed = True
     """Whether the history and the store can have the run."""
+    _is_cached_loop = False
+    """Whether it is the run of a loop whose items use the cache."""
     continues: RunId | None = None
     """See `Submit.continues`."""
 
@@ -86,6 +88,10 @@ class RowRun(Run):
         super().__init__(run_id, replace(NO_STEPS, keys=self.queue.keys), owner, timeout=timeout, record=record)
 
     # --- state ---
+
+    @property
+    def _uses_cache(self) -> bool:
+        return self._is_cached_loop if self.template is None else super()._uses_cache
 
     @property
     def owner(self) -> RowOwner:

@@ -55,6 +55,7 @@ from mpreg_lab.view.formats.style import listed
 from mpreg_lab.view.summaries.alerts import note_on_reused_inputs
 from mpreg_lab.view.summaries.failures import name_of
 from mpreg_lab.view.summaries.row_texts import alignment_warnings
+from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.cell_lines import EXCERPT
 from mpreg_lab.workflow.model import Group, GrowingWorkflow, Ref, Step, Workflow, follow
 from mpreg_lab.workflow.plan import (
@@ -232,6 +233,11 @@ class Run(SavedRun):
     def workflow(self) -> Workflow:
         """The workflow."""
         return self._loaded(self._kept_workflow())
+
+    @property
+    def _uses_cache(self) -> bool:
+        """Whether one of its steps does."""
+        return any(step.cache for step in every_step(self.template or self._kept_workflow()))
 
     def _kept_workflow(self) -> Workflow:
         """Return the workflow without loading the arguments that have moved to disk."""

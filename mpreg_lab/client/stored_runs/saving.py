@@ -19,6 +19,7 @@ from mpreg_lab.client.runs.map_run import MapRun
 from mpreg_lab.client.runs.rows import RowRun
 from mpreg_lab.client.runs.run import Run, origins_of
 from mpreg_lab.client.runs.saved_run import SavedRun
+from mpreg_lab.engine.tracking.ledger import NETWORK
 from mpreg_lab.errors import MpregError, StoreError, UnserialisableResultError
 from mpreg_lab.protocol.cache_entries import result_of
 from mpreg_lab.store import (
@@ -75,10 +76,13 @@ class StoredRuns:
 
     A thread saves the runs. It exists while runs are in progress. Neither the caller nor the event loop waits for the
     store, and problems with it are logged, but do not affect runs.
+
+    Args:
+        is_default: Whether it is the default store, which keeps no replies from the network.
     """
 
-    def __init__(self, store: Store) -> None:
-        self.store = store
+    def __init__(self, store: Store, *, is_default: bool = False) -> None:
+        self.store, self._is_default = store, is_default
         self._restore: Callable[[LoadedRun], Run | None] = lambda _: None
         self._writer = StoreWriter(store)
         self._lock = runtime.Lock()
@@ -104,7 +108,7 @@ class StoredRuns:
     def add(self, run: Run) -> None:
         """Save a run that has just begun, until it has ended. Must be called before its arguments can be modified."""
         run.flush = partial(self.flush, run=run.id)
-        unsaved = _UnsavedRun(run, self.store)
+        unsaved = _UnsavedRun(run, self.store, keeps_replies=not self._is_default)
         with self._lock:
             self._unsaved[run.id] = unsaved
             if self._thread is None:
@@ -286,8 +290,9 @@ def _saved_block(block: Block) -> Any:
 class _UnsavedRun:
     """A run whose changes have not all been saved."""
 
-    def __init__(self, run: Run, store: Store) -> None:
+    def __init__(self, run: Run, store: Store, *, keeps_replies: bool) -> None:
         self._run, self.id, self._store = run, run.id, store
+        self._keeps_replies = keeps_replies
         self._lock: AbstractContextManager[object] = run.queue.lock if isinstance(run, RowRun) else nullcontext()
         self._calls: dict[int, Any] = {}
         """Unsaved copies of the workflow, or of steps and large arguments that were added later, by their keys."""
@@ -412,16 +417,24 @@ class _UnsavedRun:
     def _new_values(self, table: StepTable, steps: Iterable[int], *, ended: bool) -> Iterator[tuple[int, Packed]]:
         for key, calls in self._saving.items():
             yield from _packed(key, Payload(calls))
-        for key in steps:
+        for key in filter(partial(self._may_keep, table), steps):
             if (payload := self._result(table.names[key], table.cache.get(key))) is not None:
                 yield from _packed(key, payload)
         for first, briefs in self._saving_ranges:
-            yield from _packed_range(first, briefs)
+            if self._keeps_replies or all(self._may_keep(table, key) for key in range(first, first + len(briefs))):
+                yield from _packed_range(first, briefs)
         if ended:
             for name, error in self._run._errors.copy().items():
                 yield from _packed(self._run._plan.keys[name], Payload(error))
             if self._run._refused is not None:
                 yield from _packed(CAUSE, Payload(self._run._refused))
+
+    def _may_keep(self, table: StepTable, key: int) -> bool:
+        """Whether the store may have the result of a step. One without a note can be a part of what it needs."""
+        if self._keeps_replies:
+            return True
+        notes = [table.cache[key]] if key in table.cache else map(table.cache.get, table.needs[key])
+        return not any(note is not None and NETWORK in note.untracked for note in notes)
 
     def _result(self, name: StepName, note: CacheNote | None) -> Payload | None:
         """Return a result as the function returned it. None if it is not available."""

@@ -8,6 +8,7 @@ import contextlib
 import hashlib
 from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Coroutine, Iterable, Mapping
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 import msgspec
@@ -36,6 +37,7 @@ from mpreg_lab.values.packing.moved_values import use_existing_files
 from mpreg_lab.values.payload import Packed, Payload
 
 from .step_history import StepHistory, drawn_here
+from .untracked import may_outlive_kernel
 
 if TYPE_CHECKING:
     from mpreg_lab.store import CacheFolder
@@ -54,6 +56,7 @@ ANSWER_S = 2.0
 _MESSAGE_BYTES = 1 << 20
 """A message has no further results beyond this size."""
 _UNCONTESTED = Claimed("")
+_FOR_REPLIES = "Let it expire with ttl=, or name a store"
 
 
 class Answer(NamedTuple):
@@ -146,6 +149,7 @@ class Cache:
 
     Attributes:
         history: For the runs that this node coordinates.
+        follows_default: Whether it uses the default store that a call names.
         serves_folder: Whether it reads and writes the folder for workers that have no access to it.
         limit_bytes: The size of the largest result that can be cached.
         answer_s: See ANSWER_S.
@@ -162,18 +166,59 @@ class Cache:
         self._peers = peers
         self._background = background
         self._folder = folder
+        self._default: tuple[str, int] | None = None
+        self.follows_default = False
         self._loop = asyncio.get_running_loop()
         self._results = KeptResults()
         self._unsent: deque[tuple[str, Packed, RunId | None]] = deque()
+        self._expiring: set[str] = set()
+        """The keys in `_unsent` whose calls have `ttl=`, if the node that gets them may write them to its folder."""
         self.history = StepHistory(folder)
         self.serves_folder = self.sends_at_once = False
-        self.limit_bytes = _LARGEST_BYTES if folder is None else max(_LARGEST_BYTES, folder.max_bytes)
+        self.limit_bytes = _LARGEST_BYTES
         self.answer_s = ANSWER_S
         self.payload_for: Callable[[Packed], Payload] = lambda packed: Payload.packed(*packed)
         self.kept_by: NodeName | None = None
         if folder is not None:
-            keep_digests_in(folder.folder)
-            use_existing_files(folder.shared.find)
+            self._open(folder)
+
+    def _open(self, folder: CacheFolder) -> None:
+        self.limit_bytes = max(_LARGEST_BYTES, folder.max_bytes)
+        keep_digests_in(folder.folder)
+        use_existing_files(folder.shared.find)
+
+    def use_default(self, cache: tuple[str, int]) -> None:
+        """Keep results in the folder of a default store from now on. Any thread can call it. See `Caching.folder`."""
+        if cache == self._default:
+            return
+        from mpreg_lab.store import CacheFolder  # It imports SQLite, which nodes without the cache do not need.
+
+        folder = CacheFolder(Path(cache[0]), cache[1])
+        self._open(folder)
+        self.history.use_default(folder)
+        self._folder, self._default = folder, cache
+
+    @property
+    def problem(self) -> str:
+        """Why the default store has not taken the last result. Empty: it has, or it is not in use."""
+        return "" if self._folder is None or self._default is None else self._folder.problem
+
+    def _read(self, key: str, ttl_s: float | None) -> Packed | None:
+        """Return a result from the folder. One that is only there because of `ttl=` requires that option."""
+        found = None if self._folder is None else self._folder.read(key, ttl_s)
+        return found if found is not None and self._may_write(found, expires=ttl_s is not None) else None
+
+    def _write(self, key: str, packed: Packed, *, expires: bool) -> bool:
+        """Write a result to the folder. Return whether it is there."""
+        if self._folder is None:
+            return False
+        if self._may_write(packed, expires=expires):
+            return self._folder.put(key, packed, notes=1)
+        self._folder.remove(key)  # An earlier result would hide the one in memory.
+        return False
+
+    def _may_write(self, packed: Packed, *, expires: bool) -> bool:
+        return self._default is None or may_outlive_kernel(packed, expires=expires)
 
     @property
     def handlers(self) -> Mapping[type, Callable[[Peer, Any], None]]:
@@ -188,12 +233,12 @@ class Cache:
 
     async def find(self, key: str, ttl_s: float | None) -> Packed | None:
         """Return what is cached under a key. None if there is nothing, or its node does not reply."""
-        found = None if self._folder is None else await asyncio.to_thread(self._folder.read, key, ttl_s)
+        found = None if self._folder is None else await asyncio.to_thread(self._read, key, ttl_s)
         return found or await self._recall(key, ttl_s)
 
     def find_now(self, key: str, ttl_s: float | None, answer: Answer | None = None) -> Packed | None:
         """Like `find`, for worker threads. With an answer about the key, other nodes need not be asked."""
-        found = None if self._folder is None else self._folder.read(key, ttl_s)
+        found = self._read(key, ttl_s)
         if found is None and answer is not None and answer.is_known:
             return answer.kept
         return found or self._on_loop(self._recall(key, ttl_s))
@@ -201,7 +246,7 @@ class Cache:
     def find_stored_now(self, key: str, ttl_s: float | None) -> Packed | None:
         """Like `find_now`, for a key that no running node uses. It only asks a node that may serve its folder."""
         if self._folder is not None:
-            return self._folder.read(key, ttl_s)
+            return self._read(key, ttl_s)
         return self.find_now(key, ttl_s) if self.sends_at_once else None
 
     def ask_ahead(self, entry: NodeName | None, claims: ClaimMany, caching: Caching) -> list[Answer | None]:
@@ -282,8 +327,12 @@ class Cache:
             return reply.result(2 * self.answer_s)
         return None
 
-    def keep(self, key: str, packed: Packed, run: RunId | None = None) -> str | None:
-        """Cache an encoded result, whose last buffer is a note about it. Return why that is not possible, or None."""
+    def keep(self, key: str, packed: Packed, run: RunId | None = None, *, expires: bool = False) -> str | None:
+        """Cache an encoded result, whose last buffer is a note about it. Return why that is not possible, or None.
+
+        Args:
+            expires: Whether its call has `ttl=`.
+        """
         head, buffers = packed
         size_bytes, folder = _size_of(packed), self._folder
         limit_bytes = self.limit_bytes
@@ -294,10 +343,14 @@ class Cache:
             return (
                 f"its result has {size_bytes / (1 << 20):,.1f} MiB, and the limit is {limit_bytes >> 20:,} MiB{advice}"
             )
-        if folder is not None and folder.put(key, packed, notes=1) and size_bytes > _FOLDER_ONLY_BYTES:
+        if self._write(key, packed, expires=expires) and size_bytes > _FOLDER_ONLY_BYTES:
             return None
         if folder is not None and size_bytes > _LARGEST_BYTES:
-            return "its result cannot be written to the store"
+            if self._may_write(packed, expires=expires):
+                return "its result cannot be written to the store"
+            return f"it uses the network, and its result is too large for the memory. {_FOR_REPLIES}"
+        if expires and self.sends_at_once:
+            self._expiring.add(key)
         # Copy the buffers: they can belong to arrays that are modified later.
         self._unsent.append((key, (bytes(head), tuple(map(bytes, buffers))), run))
         return None
@@ -323,8 +376,10 @@ class Cache:
     def _send_unsent(self) -> None:
         while self._unsent:
             for (node, run), values in self._take_unsent().items():
+                expiring = tuple(self._expiring.intersection(values))
+                self._expiring.difference_update(expiring)
                 key, value = values.popitem()
-                self._peers.tell(node, Keep(key, value, values, run))
+                self._peers.tell(node, Keep(key, value, values, run, expiring))
 
     def _take_unsent(self) -> dict[tuple[NodeName, RunId | None], dict[str, Payload]]:
         """Return results for one message for each other node and run. Store those that belong to this node."""
@@ -346,7 +401,7 @@ class Cache:
         return self._only_keeper() or [member.name for member in self._peers.own_members] or [self._name]
 
     def _only_keeper(self) -> list[NodeName]:
-        if self.kept_by is None or self._folder is not None:
+        if self.kept_by is None or (self._folder is not None and self._default is None):
             return []
         return [member.name for member in self._peers.members if member.name == self.kept_by]
 
@@ -356,15 +411,15 @@ class Cache:
         now_s = runtime.monotonic()
         found = [self._results.get(key, now_s, message.ttl_s) for key in (message.key, *message.more)]
         if self.serves_folder:
-            self._background.reply(peer, message.u, asyncio.to_thread(self._recalled, message, found, self._folder))
+            self._background.reply(peer, message.u, asyncio.to_thread(self._recalled, message, found, reads=True))
         else:
-            peer.post(self._recalled(message, found, None))
+            peer.post(self._recalled(message, found, reads=False))
 
-    def _recalled(self, message: Recall, found: list[Packed | None], folder: CacheFolder | None) -> Recalled:
+    def _recalled(self, message: Recall, found: list[Packed | None], *, reads: bool) -> Recalled:
         values: list[Payload | None] = []
         size_bytes = 0
         for key, in_memory in zip((message.key, *message.more), found, strict=True):
-            packed = in_memory or (None if folder is None else folder.read(key, message.ttl_s))
+            packed = in_memory or (self._read(key, message.ttl_s) if reads else None)
             values.append(None if packed is None else Payload.packed(*packed))
             size_bytes += 0 if packed is None else _size_of(packed)
             if size_bytes >= _MESSAGE_BYTES:
@@ -382,9 +437,9 @@ class Cache:
             self._results.grow_to(CACHE_BYTES * len(nodes))  # It runs no steps, and keeps the shares of all nodes.
         for key, value in (*message.more.items(), (message.key, message.value)):
             self._results.put(key, value.pack(), runtime.monotonic())
-            if self.serves_folder and self._folder is not None:
+            if self.serves_folder:
                 # Now, so that it is written when its step has ended.
-                self._folder.put(key, value.pack(), notes=1)
+                self._write(key, value.pack(), expires=key in message.expiring)
 
     def _on_clear_cache(self, peer: Peer, message: ClearCache) -> None:
         self._background.reply(peer, message.u, self._cleared(message))

@@ -57,6 +57,8 @@ class StepHistory:
 
     def __init__(self, folder: CacheFolder | None = None) -> None:
         self._folder = folder
+        self.default_folder: tuple[str, int] | None = None
+        """See `Caching.folder`."""
         self._lines: OrderedDict[str, Line] = OrderedDict()
         self.runs: dict[RunId, RunNotes] = {}
         """The active runs that use the cache."""
@@ -67,6 +69,10 @@ class StepHistory:
         """The draws of the last maps, by their first runs."""
         self.drawing = runtime.Lock()
         """For all draws. Worker threads take them too."""
+
+    def use_default(self, folder: CacheFolder) -> None:
+        """Keep the lines in the folder of a default store from now on."""
+        self._folder, self.default_folder = folder, (str(folder.folder), folder.max_bytes)
 
     def last(self, workflow: str, line: StepName) -> Line | None:
         """Return the last run of a line. None if there is none."""

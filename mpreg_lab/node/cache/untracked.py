@@ -9,6 +9,8 @@ from __future__ import annotations
 import re
 from collections.abc import Collection
 
+import msgspec
+
 from mpreg_lab.earlier_cells import observed_seeds
 from mpreg_lab.engine.program import program
 from mpreg_lab.engine.tracking.ledger import NETWORK, SUBPROCESS
@@ -17,6 +19,9 @@ from mpreg_lab.engine.tracking.watch import only_times_itself, uses_of
 from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.values.comparing.parts import Parts
+from mpreg_lab.values.payload import Packed
+
+from .about import About
 
 _DRAW = re.compile(r"(numpy\.)?random\.(mtrand\.)?(?!default_rng|get_?state|set_?state)[a-z_]+|torch\.rand\w*")
 
@@ -33,6 +38,16 @@ def why_seed_matters(parts: Parts) -> str:
         if any(name.startswith(f"{module}.") and _DRAW.fullmatch(name) for name in names):
             return f"it draws from the global generator of {module}, which has a seed. Pass seed="
     return ""
+
+
+def may_outlive_kernel(packed: Packed, *, expires: bool) -> bool:
+    """Return whether the default store may have a cached result. Users do not expect last month's download there."""
+    if expires or not packed[1]:
+        return True
+    try:
+        return NETWORK not in About.decoded(packed[1][-1]).untracked
+    except ValueError, msgspec.ValidationError:
+        return False
 
 
 def why_not_reused(untracked: Collection[str], caching: Caching, parts: Parts) -> str:

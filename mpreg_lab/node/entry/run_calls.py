@@ -442,7 +442,16 @@ class RunCalls:
         files, with_output = step.cache_files or (), self._cell is not None and not step.cache_only
         last = self._awaited_runs.before(key) if step.after and step.outdated_by_after else LastRun()
         caching = Caching(
-            resources, step.cache_ttl_s, fresh, files, step.cache_only, batch, fan_out, with_output, *last
+            resources,
+            step.cache_ttl_s,
+            fresh,
+            files,
+            step.cache_only,
+            batch,
+            fan_out,
+            with_output,
+            *last,
+            folder=self._history.default_folder,
         )
         if self._cell is not None and self._rows.needs[key]:
             caching = replace(caching, writes=self._earlier_writes.before(key))

@@ -114,6 +114,8 @@ class CachedCall:
         self._cache, self._job, self._call = cache, job, call
         self._values = values
         self._caching = call.caching or Caching()
+        if self._caching.folder is not None and cache.follows_default:
+            cache.use_default(self._caching.folder)
         self._reasons: tuple[Reason, ...] = (_RERUN,) if self._caching.fresh else ()
         self._about: About | None = None
         self._watch: FileWatch | None = None
@@ -439,9 +441,11 @@ class CachedCall:
             lasting = encode(_NO_OUTPUT, *findings)
             self._about = AboutWithOutput(**asdict(self._about), output=lasting, display_key=_display_key())
         text = self._about.encoded()
-        self.problem = self._cache.keep(self._cache_key, (head, (*buffers, text)), self._job.run) or ""
+        self.problem = self._put(self._cache_key, (head, (*buffers, text)))
         if not self.problem:
             self._keep_whole(result)
+        if (why := self._cache.problem) and _first_to_say(self._job.run, why).pop("first", False):
+            self._job.printed.add_notice(_not_saved(whole(why)))
         if not self.problem and not WITH_CERTIFICATES.isdisjoint(self._key.parts.libraries):
             is_first = _first_to_say(self._job.run, _CERTIFICATES).pop("first", False)
             if is_first:
@@ -472,7 +476,11 @@ class CachedCall:
         about = replace(about, files=seen.files, untracked=seen.untracked, output=output, ran_s=ran_s)
         with suppress(CannotTravelError):
             head, buffers = pack_result(result, key.references)
-            self._cache.keep(key.key, (head, (*buffers, about.encoded())), self._job.run)
+            self._put(key.key, (head, (*buffers, about.encoded())))
+
+    def _put(self, key: str, packed: Packed) -> str:
+        """Give a result to the cache. Return why it has not taken it."""
+        return self._cache.keep(key, packed, self._job.run, expires=self._caching.ttl_s is not None) or ""
 
     def _changed_argument(self) -> str:
         """Return why the result is not cached if the call has changed an object of the caller. A hit would not."""
@@ -521,6 +529,11 @@ class CachedCall:
             observed = Observed(about.files, about.untracked)
         parts = key.described(line_of(self._call.step), again=not self._is_hit)
         return Lookup(note, key.arguments, parts, observed, self._disturbed)
+
+
+def _not_saved(why: str) -> Notice:
+    text = f"the cache ends with the kernel, because {why}. Repair that, or name another folder in MPREG_CACHE_HOME"
+    return Notice(NoticeKind.NOT_CACHED, (why,), text)
 
 
 def _not_appended(path: str) -> Notice:

@@ -14,6 +14,7 @@ from IPython.display import display
 from mpreg_lab.client.aio import RunOwner
 from mpreg_lab.client.calls.progress import EVERY_S, Progress
 from mpreg_lab.client.view_guard import ViewGuard
+from mpreg_lab.engine.tracking.ledger import NETWORK
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.kernel.current_cell import release_with_cell
 from mpreg_lab.notebook.output import kept_output
@@ -59,6 +60,7 @@ _current: list[ProgressDisplay] = []
 """The line of the cell that is executing, if it has one. All its waits share it, so that a loop adds no outputs."""
 _NO_STORE = "without a store, the cache ends with the kernel: see store= or MPREG_STORE"
 _NO_STORE_IN_MAGIC = "the cache ends with the kernel, unless %mpreg start has --store"
+_REPLIES_END = "cached replies from the network end with the kernel, unless they have ttl= or MPREG_STORE is set"
 _MOST_EARLIER = 4
 """The number of other loops of a cell that keep their counts. Loops with the same name replace each other."""
 _MOST_CHARTS = 6
@@ -368,14 +370,15 @@ class ProgressDisplay:
 
 def store_hint(progress: Progress, run: Run | None) -> str:
     """Return the hint that the cache of a run ends with the kernel. Empty if it does not, or that has been said."""
-    if _NO_STORE in _said or not _loses_cache(run):
+    if _NO_STORE in _said or run is None or not run.record.table.cache:
+        return ""
+    if not isinstance(owner := run._owner, RunOwner) or owner.has_lasting_cache:
+        return ""
+    if owner.has_default_store and not any(
+        NETWORK in note.untracked for note in tuple(run.record.table.cache.values())
+    ):
         return ""
     _said.add(_NO_STORE)
+    if owner.has_default_store:
+        return _REPLIES_END
     return _NO_STORE if progress.loop is None else _NO_STORE_IN_MAGIC
-
-
-def _loses_cache(run: Run | None) -> bool:
-    """Whether a run has used a cache that ends with the kernel."""
-    if run is None or not run.record.table.cache:
-        return False
-    return isinstance(run._owner, RunOwner) and not run._owner.has_lasting_cache

@@ -233,7 +233,7 @@ class CellInOrder:
         out = self.flags.out
         if out and self._latest is not None and self._latest.refers_to(self.shell.user_ns.get(out)):
             return shlex.join(["%mpreg", "debug", step, out])
-        runs = self.flags.notebook.runs(None)
+        runs = self.flags.notebook.history(None)
         assert self._latest is not None
         return shlex.join(["%mpreg", "debug", step, str(runs.index(self._latest.run()))])
 

@@ -24,6 +24,7 @@ from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.runs import failed_items
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
+from mpreg_lab.cluster.base_cluster import use_default_store
 from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.faults import Action, Faults, Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
@@ -257,8 +258,26 @@ def _view(notebook: Notebook, cluster: str | None = None) -> object:
 
 @_command("clear-cache", LocalCluster.clear_cache)
 def _clear_cache(notebook: Notebook, cluster: str | None = None) -> None:
-    notebook.cluster(cluster).clear_cache()
+    if not notebook.has_no_cluster(cluster):
+        notebook.cluster(cluster).clear_cache()
+    if (store := notebook.store(cluster)) is not None:  # The nodes may not have used it yet.
+        store.cache.clear()
     notebook.say("cleared the stored results of all nodes")
+
+
+@_command("store", clear=Parameter(text="Remove the cached results, and the runs that have ended"))
+def _store(notebook: Notebook, cluster: str | None = None, *, clear: bool = False) -> None:
+    """Show where the cache and the saved runs are, and their size."""
+    if (store := notebook.store(cluster)) is None:
+        notebook.say("this cluster has no store here. Its nodes keep the cache")
+        return
+    from mpreg_lab.store.default import describe  # It imports SQLite.
+
+    if clear:
+        if not notebook.has_no_cluster(cluster):
+            notebook.cluster(cluster).clear_cache()
+        store.clear()
+    notebook.say(describe(store))
 
 
 # --- nodes --------------------------------------------------------------------------------------------------------
@@ -392,8 +411,8 @@ def written(action: Action) -> str:
 @_command("runs", all=Parameter(text="Also list the runs of other programs on this cluster"))
 def _runs(notebook: Notebook, cluster: str | None = None, *, all: bool = False) -> Runs:
     """List the last runs of a cluster, the newest last."""
-    runs = notebook.runs(cluster)
-    return runs + notebook.local_cluster(cluster).other_runs if all else runs
+    runs = notebook.history(cluster)
+    return runs + notebook.local_cluster(cluster).other_runs if all and not notebook.has_no_cluster(cluster) else runs
 
 
 @_command(
@@ -451,7 +470,7 @@ def _compare(
     notebook: Notebook, before: str | None = None, after: str | None = None, *, cluster: str | None = None
 ) -> Comparison:
     """Compare two runs: which steps are slower or faster, were added or removed, or ended differently."""
-    if before is None and len(notebook.runs(cluster)) < 2:
+    if before is None and len(notebook.runs(cluster)) < 2 and len(notebook.history(cluster)) < 2:
         raise MagicError("%mpreg compare: there are fewer than two runs. Run the workflow again: %mpreg rerun")
     first, second = notebook.run(before or "-2", cluster), notebook.run(after or "-1", cluster)
     if second.record is first.record:
@@ -507,6 +526,8 @@ def _rerun(
                 "The loop did not finish, so this rerun leaves out any iterations that were never sent to a node. "
                 "To complete the loop, run the cell again. With --cache, finished iterations are reused."
             )
+    if old.saved is not None and not notebook.has_no_cluster(cluster) and old._uses_cache:
+        use_default_store(notebook.cluster(cluster).submitter)
     with program:
         again, reuse = start_rerun(old, from_failed, from_, from_outdated, timeout)
         cell_names(notebook.names).add_rerun(old, again)

@@ -18,6 +18,7 @@ from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.cells.workflows.syntax import WITH_ITEMS
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.runs.run_results import is_modified
+from mpreg_lab.cluster.base_cluster import use_default_store
 from mpreg_lab.engine.items.fan_outs import FanOutReader
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook import settings
@@ -85,6 +86,8 @@ def build(read: ReadCell) -> BuiltWorkflow:
     if cluster is None:
         return built._replace(rests=split.rests()) if options.dry_run else built
 
+    if options.cache or options.check or uses_cache(workflow, cluster):
+        use_default_store(cluster.submitter)
     workflow, skipped = _for_cache(cell, split, workflow, cluster)
     if options.dry_run:
         return built._replace(workflow=workflow, rests=split.rests())

@@ -107,8 +107,13 @@ class CellOptions(NamedTuple):
         from mpreg_lab.cluster.automatic_cluster import executor_for
 
         if self.cluster is None:
-            return executor_for(ExitStack(), self.of_calls(), calls=iterations)
-        executor: CallOptions = frontend().cluster_named(self.cluster, names).options(**self.of_calls())
+            executor = executor_for(ExitStack(), self.of_calls(), calls=iterations)
+        else:
+            executor = frontend().cluster_named(self.cluster, names).options(**self.of_calls())
+        if self.cache or executor._client.submitter.caches:
+            from mpreg_lab.cluster.base_cluster import use_default_store  # Only now: see `early_template`.
+
+            use_default_store(executor._client.submitter)
         return executor
 
     def runs_here(self, names: dict[str, Any]) -> bool:
