@@ -55,7 +55,11 @@ class Relay:
 
     def forget(self) -> None:
         """Drop the data of the open connections from now on, as a firewall does. New ones work."""
-        self._loop.call_soon(lambda: self._forgotten.update(self._writers))
+
+        async def forget() -> None:
+            self._forgotten.update(self._writers)
+
+        self._loop.call(forget())
 
     def heal(self) -> None:
         """Accept connections again, and pass their data on."""

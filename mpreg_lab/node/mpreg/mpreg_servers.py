@@ -593,8 +593,9 @@ class MpregServers:
                 await asyncio.wait_for(monitor.ended.wait(), _KEEP_ALIVE_S)
             server.keep_alive()
             unanswered, frames = (unanswered + 1) * (monitor.frames == frames), monitor.frames
-            # Only once, because the connections would fill the backlog of a busy server.
-            if unanswered == 2 and not monitor.closed and not await _is_busy(server) and monitor.frames == frames:
+            # The link can also die while a server is busy. Ever more rarely, because connections fill its backlog.
+            is_due = unanswered > 1 and unanswered.bit_count() == 1
+            if is_due and not monitor.closed and not await _is_busy(server) and monitor.frames == frames:
                 self.lose(server)
                 return
 

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import contextlib
 import re
 import sys
+import threading
 import uuid
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -58,6 +60,7 @@ class View(anywidget.AnyWidget):
     _css: str
 
     def __init__(self, **traits: object) -> None:
+        self._sending = threading.RLock()
         comm_id = uuid.uuid4().hex
         self._own_code = str(self._esm), str(self._css)
         code = _shared_code(*self._own_code)
@@ -73,6 +76,17 @@ class View(anywidget.AnyWidget):
             # JupyterLite holds messages of widgets back until the running cell has ended, but not those of a channel.
             name = browser.receive(lambda content: self._handle(self, content, []))
             self.add_traits(channel=traitlets.Unicode(name).tag(sync=True))
+
+    @contextlib.contextmanager
+    def hold_sync(self) -> Iterator[None]:
+        """Send changes together. ipywidgets would drop those that another thread makes while they are sent."""
+        with self._sending, super().hold_sync():
+            yield
+
+    def notify_change(self, change: Any) -> None:
+        """Send a change, unless this thread holds it back."""
+        with self._sending:
+            super().notify_change(change)
 
     def as_copy(self, bundle: dict[str, str], *, is_awaiting: bool = False) -> dict[str, str]:
         """Return the data of an output that this view hides while it is on the page.

@@ -152,11 +152,35 @@ def test_a_forgotten_connection_ends_the_step_but_a_blocked_server_does_not(thei
         monkeypatch.setattr(mpreg_servers, "ANSWER_S", 0.5)
         assert ours.call("block") is False
 
-        monkeypatch.setattr(mpreg_servers, "ANSWER_S", PATIENCE_S)
         future = ours.submit("hang")
         assert began.wait(PATIENCE_S)
         firewall.forget()
 
         assert isinstance(future.exception(PATIENCE_S), NodeLostError)
         until(lambda: server.name in ours.nodes)
+        ours.stop()
+
+
+def test_a_connection_that_is_forgotten_while_its_server_is_blocked_ends_the_step(theirs, ours, monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_KEEP_ALIVE_S", 0.1)
+    began, released, asked = threading.Event(), threading.Event(), threading.Event()
+    is_busy = mpreg_servers._is_busy
+
+    async def ask(server):
+        if (answer := await is_busy(server)) and began.is_set():
+            asked.set()
+        return answer
+
+    server = theirs.start({"block": lambda: began.set() or released.wait(PATIENCE_S)})
+    with Relay(server.url) as firewall:
+        ours.join(firewall.url)
+        monkeypatch.setattr(mpreg_servers, "ANSWER_S", 0.5)
+        monkeypatch.setattr(mpreg_servers, "_is_busy", ask)
+        future = ours.submit("block")
+        assert asked.wait(PATIENCE_S)
+
+        firewall.forget()
+        released.set()
+
+        assert isinstance(future.exception(PATIENCE_S), NodeLostError)
         ours.stop()

@@ -35,6 +35,33 @@ def test_a_view_has_the_state_of_its_record():
     assert repr(view) == "RunView(4 steps)"
 
 
+def test_a_change_is_sent_although_another_thread_is_sending_the_code(monkeypatch):
+    view = RunView(RunRecord())
+    sent, has_changed, has_sent_code = set(), threading.Event(), threading.Event()
+
+    def update():
+        with view.hold_sync():
+            view.alerts = [{"text": "late"}]
+            has_changed.set()
+            assert has_sent_code.wait(60)
+
+    def send_state(key):
+        sent.update(keys := {key} if isinstance(key, str) else set(key))
+        if "_esm" in keys and updater.ident is None:
+            updater.start()
+            has_changed.wait(0.2)  # It may have to wait for this thread.
+
+    updater = threading.Thread(target=update)
+    view._own_code = "export default {}", ""
+    monkeypatch.setattr(view, "send_state", send_state)
+
+    view.receive_early({"kind": "code"})
+    has_sent_code.set()
+    updater.join()
+
+    assert "alerts" in sent
+
+
 def test_the_scene_is_set_once_and_only_when_there_are_steps():
     view = RunView(RunRecord())
     assert view.scene == {}
