@@ -2,4 +2,15 @@
 
 import threading
 
-BOTH_STEPS = threading.Barrier(2)
+
+class _Meeting(threading.Barrier):
+    """Each step changes it for good, so no cell can repeat one. A mere barrier seems changed only now and then."""
+
+    visits = 0
+
+    def wait(self, timeout=None):
+        self.visits += 1
+        return super().wait(timeout)
+
+
+BOTH_STEPS = _Meeting(2)

@@ -1,5 +1,7 @@
 """Tables, charts and warnings name the lines that matter in a step of joined lines."""
 
+from pathlib import Path
+
 from mpreg_lab.notebook.display.run_display import RunDisplay
 from mpreg_lab.testing.saved_views import read_view
 from mpreg_lab.view.drawing.latency_svg import latency_svg
@@ -45,9 +47,10 @@ def test_a_shared_file_is_blamed_on_no_single_line_and_the_remedy_works(cell, sh
     writer = "xs = (n for n in [1])\na = meet(store('a.nc', next(xs)))\nprint(list(xs))"
     reader = "ys = (n for n in [1])\nb = meet(size('a.nc') * next(ys))"
 
-    warnings = str(cell(f"{writer}\n{reader}", "--no-assign").notices)
+    cell(f"{writer}\n{reader}", "--no-assign")
 
-    assert "lines 5, 6 are one step, which has started before lines 2, 3, 4 had ended" in warnings
-    assert "after(xs) to line 6" in warnings
-    ordered = f"{writer}\n{reader} | after(xs)".replace("meet", "abs")
-    assert "had ended" not in str(cell(ordered, "--no-assign").notices)
+    assert "lines 5, 6 are one step, which has started before lines 2, 3, 4 had ended" in cell.captured.stdout
+    assert "after(xs) to line 6" in cell.captured.stdout
+    Path("a.nc").write_text("old")
+    ordered = cell(f"{writer}\n{reader} | after(xs)".replace("meet", "abs"), "--no-assign")
+    assert ordered["b"] == Path("a.nc").stat().st_size > len("old")
