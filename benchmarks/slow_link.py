@@ -99,7 +99,7 @@ def open_notebook(closing: ExitStack) -> tuple[Callable[[str], Any], Link]:
         remote.start_worker(f"worker-{number}")
     client = distributed.Client(remote.link.address, set_as_default=False, direct_to_workers=False)
     closing.enter_context(client).wait_for_workers(WORKERS, timeout=60)
-    cluster = closing.enter_context(DaskCluster(remote.link.address, directory="worker"))
+    cluster = closing.enter_context(DaskCluster(remote.link.address, directory="worker", store=""))
     shell = InteractiveShell.instance(user_ns={"client": client})
 
     def run(cell: str) -> Any:
