@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import atexit
 import gc
 import linecache
 import os
@@ -58,6 +59,10 @@ os.environ["MPREG_LAB_STRICT_VIEWS"] = "1"
 os.environ["MPREG_PROGRESS"] = "off"
 # Hundreds of tests load the extension, and few start node processes. `tests/notebook/test_preparation.py` turns it on.
 os.environ["MPREG_PREPARE"] = "off"
+# The records of jobs never lie in the developer's folder. Kernels inherit this.
+_STATE_HOME = TemporaryDirectory(prefix="mpreg-state-", ignore_cleanup_errors=True)
+os.environ["XDG_STATE_HOME"] = _STATE_HOME.name
+atexit.register(_STATE_HOME.cleanup)
 # For the workers that tests start without this package, as for those that it launches.
 os.environ["DASK_DISTRIBUTED__WORKER__PROFILE__ENABLED"] = "False"
 

@@ -1,4 +1,4 @@
-"""Run examples, workflow files, cluster nodes and JupyterLab from a terminal."""
+"""Run notebooks, workflow files, examples, cluster nodes and JupyterLab from a terminal."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import ModuleType
 from typing import NoReturn
@@ -26,6 +26,8 @@ from mpreg_lab.engine.calling.usage import measure_process, stop_measuring_proce
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MpregError, require
 from mpreg_lab.examples import EXAMPLES, load, offer
+from mpreg_lab.jobs.control import DETACHED, run_detached
+from mpreg_lab.jobs.records import Job
 from mpreg_lab.protocol.messages import Described
 from mpreg_lab.store import Store, make_private
 from mpreg_lab.store.database import store_errors
@@ -40,8 +42,9 @@ from mpreg_lab.types import Secret
 from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
+from . import jobs
 from .functions import load_offered
-from .run import run_file, show
+from .run import show
 from .usage import ExitCode, Terminated, UsageError, complain, ignore_closed_pipe, tls_of, token_of
 
 _ROOT_OPTION = re.compile(r"--(notebook-dir|\w+\.(root|notebook)_dir)\b")
@@ -51,9 +54,15 @@ _URL_OPTION = re.compile(r"--\w+\.default_url\b")
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run a command, and return its exit code. See ExitCode."""
     terminal.never_fail_to_encode()
+    words = list(sys.argv[1:] if arguments is None else arguments)
+    return run_detached(_run_command) if words == [DETACHED] else _run_command(words)
+
+
+def _run_command(words: Sequence[str], on_start: Callable[[Job], None] | None = None) -> int:
+    """Run a command. A detached job calls `on_start` when it has begun."""
     try:
-        words = list(sys.argv[1:] if arguments is None else arguments)
         options, rest = _parser().parse_known_args(words)
+        options.words, options.on_start = words, on_start
         _refuse_token_argument(words, options)
         if options.act is _lab:
             options.words = words[words.index("lab") + 1 :]
@@ -262,10 +271,13 @@ def _parser() -> argparse.ArgumentParser:
     demo.set_defaults(act=_demo)
     run = commands.add_parser(
         "run",
-        help="run a workflow from a file",
+        help="run a notebook, or a workflow from a file",
         epilog="Exit codes: 0 success, 1 failure, 2 invalid command or workflow, 3 partial results.",
     )
-    run.add_argument("file", metavar="FILE", help="a workflow with one line per step; - reads standard input")
+    run.add_argument("file", metavar="FILE", help="a notebook (.ipynb) or a workflow; - reads standard input")
+    run.add_argument("--detach", action="store_true", help="run it in the background. See the command jobs")
+    run.add_argument("--output", metavar="FILE", help="the file for the executed notebook (default: NAME.out.ipynb)")
+    run.add_argument("--kernel", metavar="NAME", help="the kernel for a notebook (default: the one that it names)")
     run.add_argument("--json", action="store_true", help="only print the results, as JSON")
     run.add_argument("--functions", metavar="MODULE", help="a module or .py file with the functions, nodes() and data")
     run.add_argument(
@@ -284,7 +296,11 @@ def _parser() -> argparse.ArgumentParser:
     run.add_argument("--check", action="store_true", help="compute the cached steps again; fail if a result differs")
     run.add_argument("--report", metavar="FILE", help="write a report as HTML, or as JSON if FILE ends with .json")
     _add_secrets(run)
-    run.set_defaults(act=run_file)
+    run.set_defaults(act=jobs.run)
+    listed = commands.add_parser("jobs", help="list the jobs with their progress, or watch or cancel one")
+    listed.add_argument("action", nargs="?", choices=jobs.ACTIONS, help="watch and wait exit with the job's code")
+    listed.add_argument("job", nargs="?", metavar="JOB", help="its number, or its file (default: the latest job)")
+    listed.set_defaults(act=jobs.jobs)
     node = commands.add_parser("node", help="start a node, which joins a cluster or starts a new one")
     node.add_argument("--join", metavar="URL", help="join this cluster: the URL of any node, which may start later")
     node.add_argument("--resources", metavar="A,B", default="", help="the resources that the node holds")

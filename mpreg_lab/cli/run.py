@@ -10,7 +10,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, redirect_stdout, suppress
+from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout, suppress
 from types import ModuleType
 from typing import Literal, NoReturn
 
@@ -24,6 +24,7 @@ from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, value_of
 from mpreg_lab.errors import NotationError
 from mpreg_lab.examples import offer
+from mpreg_lab.jobs.workflow_job import recorded
 from mpreg_lab.protocol.mpreg import plain
 from mpreg_lab.stages.parsing import names_needed_by, parse_workflow
 from mpreg_lab.support import files
@@ -39,7 +40,7 @@ from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
 from .functions import Offered, load_offered, loading
-from .usage import ExitCode, Terminated, UsageError, complain, discard_output, tls_of, token_of
+from .usage import ExitCode, Terminated, UsageError, checked_target, complain, discard_output, tls_of, token_of
 
 _Target = Client | DaskCluster | LocalCluster
 
@@ -72,6 +73,7 @@ def run_file(options: argparse.Namespace) -> int:
 def _run(options: argparse.Namespace, answers: list[object]) -> int:
     """Run the job, and return its exit code. With `--json`, add its results to `answers`."""
     text, settings = _text_of(options.file), dict(options.set or ())
+    path = files.user_path(options.file).absolute()  # The module can change the directory.
     offered = load_offered(options.functions, settings, for_job=True) if options.functions else None
     for note in dict.fromkeys(assignments.notes):
         complain(note)
@@ -92,7 +94,8 @@ def _run(options: argparse.Namespace, answers: list[object]) -> int:
                 return ExitCode.FAILURE if check.different else ExitCode.SUCCESS if check.same else ExitCode.PARTIAL
             run = target.submit(workflow, timeout=options.timeout)
             run.cell = text, {}
-            return _follow(run, options, answers)
+            with recorded(run, path, tuple(settings), options.on_start) if options.on_start else nullcontext():
+                return _follow(run, options, answers)
 
 
 def _check_options(options: argparse.Namespace) -> None:
@@ -104,15 +107,7 @@ def _check_options(options: argparse.Namespace) -> None:
     if options.worker_directory and options.dask is None:
         raise UsageError("--worker-directory requires --dask")
     if options.report is not None:
-        path = files.user_path(options.report)
-        if path.is_dir() or not path.parent.is_dir():
-            problem = "it is a directory" if path.is_dir() else "its directory does not exist"
-            raise UsageError(f"cannot write the report {options.report}: {problem}")
-        for source in filter(None, (options.file, options.functions)):
-            with suppress(OSError):  # The report is new, or the source is no file.
-                if path.samefile(files.user_path(source)):
-                    raise UsageError(f"cannot write the report {options.report}: it would overwrite {source}")
-        options.report = path.absolute()  # Steps on threads can change the directory.
+        options.report = checked_target(options.report, "report", filter(None, (options.file, options.functions)))
 
 
 def _text_of(file: str) -> str:
@@ -120,8 +115,6 @@ def _text_of(file: str) -> str:
     try:
         if file != "-" and (not path.exists() or path.is_dir()):
             raise UsageError(f"cannot run {file}: it {'is a directory' if path.is_dir() else 'does not exist'}")
-        if path.suffix.lower() == ".ipynb":
-            raise UsageError(f"cannot run {file}: it is a notebook. Run it with papermill, or copy its workflow cell")
         return files.read_stdin() if file == "-" else files.read_text(path)
     except OSError as exc:
         raise UsageError(f"cannot run {file}: {exc.strerror}") from exc

@@ -5,11 +5,14 @@ from __future__ import annotations
 import argparse
 import os
 import sys
+from collections.abc import Iterable
+from contextlib import suppress
 from enum import IntEnum
 from pathlib import Path
 
 from mpreg_lab import terminal
 from mpreg_lab.cluster.standalone import read_token
+from mpreg_lab.support import files
 from mpreg_lab.system import console
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.transport.tokens import trimmed, without_tokens
@@ -50,6 +53,23 @@ def ignore_closed_pipe(error: OSError) -> None:
 def discard_output() -> None:
     """Discard what has not been written to standard output yet, and all that follows."""
     os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+
+
+def checked_target(given: str, what: str, sources: Iterable[str]) -> Path:
+    """Return the absolute path of a file that a job writes at its end, when the directory may be another.
+
+    Raises:
+        UsageError: If it cannot be a file, or is one of the sources.
+    """
+    path = files.user_path(given)
+    if path.is_dir() or not path.parent.is_dir():
+        problem = "it is a directory" if path.is_dir() else "its directory does not exist"
+        raise UsageError(f"cannot write the {what} {given}: {problem}")
+    for source in sources:
+        with suppress(OSError):  # The file is new, or the source is no file.
+            if path.samefile(files.user_path(source)):
+                raise UsageError(f"cannot write the {what} {given}: it would overwrite {source}")
+    return path.absolute()
 
 
 def token_of(options: argparse.Namespace) -> Secret | None:

@@ -263,12 +263,8 @@ def test_a_module_that_fails_is_named_with_its_line(job: Job, functions: str):
     assert "job_steps.py, line 2" in err
 
 
-def test_a_pasted_magic_and_a_notebook_get_advice(job: Job, capsys):
-    Path("nightly.ipynb").write_text("{}")
-
+def test_a_pasted_magic_gets_advice(job: Job):
     assert "remove the line of the magic" in job("%%mpreg_workflow --cache\na = invert(1)")[2]
-    assert main(["run", "nightly.ipynb"]) == 2
-    assert "papermill" in capsys.readouterr().err
 
 
 def test_sigterm_cancels_the_job_and_the_next_one_continues(job: Job):

@@ -1,4 +1,4 @@
-"""The job of docs/guide/jobs.md, from a terminal, beside an open notebook, and in papermill."""
+"""The jobs of docs/guide/jobs.md, from a terminal, beside an open notebook, and in papermill."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ from nbformat.v4 import new_code_cell, new_notebook
 from mpreg_lab import DaskCluster
 from tests.docs.pages import ROOT, blocks
 
-STEPS, WORKFLOW, DATA, JOB, START, PAPERMILL = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
+RUN, DETACH, MAGICS, STEPS, WORKFLOW, JOB = (block.text for block in blocks(ROOT / "docs/guide/jobs.md"))
+DATA = "mkdir data; for shop in east north west; do printf 'amount\\n50\\n200\\n' > data/$shop.csv; done"
+START = "from steps import find, revenue, save\n%load_ext mpreg_lab\n%mpreg start 2 --processes --cache"
 KERNEL = {"kernelspec": {"name": "python3", "display_name": "Python", "language": "python"}}
 
 
 def words(command: str) -> list[str]:
-    program, *arguments = shlex.split(command)
+    program, *arguments = shlex.split(command, comments=True)
     return [sys.executable, "-m", program.replace("-", "_"), *arguments]
 
 
@@ -32,20 +34,47 @@ def shops(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def papermill(folder: Path, *cells: str) -> tuple[int, list[nbformat.NotebookNode]]:
+def write_notebook(folder: Path, *cells: str, name: str = "shops") -> None:
     parameters = new_code_cell("MINIMUM = 0", metadata={"tags": ["parameters"]})
     notebook = new_notebook(cells=[parameters, *map(new_code_cell, cells)], metadata=KERNEL)
-    nbformat.write(notebook, folder / "shops.ipynb")
-    command = words(PAPERMILL)
-    command[1:3] = "-c", "import tests.support.kernel_ports, papermill.cli; papermill.cli.papermill()"
+    nbformat.write(notebook, folder / f"{name}.ipynb")
+
+
+def papermill(folder: Path, *cells: str) -> tuple[int, list[nbformat.NotebookNode]]:
+    write_notebook(folder, *cells, name="open")
+    program = "import tests.support.kernel_ports, papermill.cli; papermill.cli.papermill()"
+    command = [sys.executable, "-c", program, "open.ipynb", "open-out.ipynb", "-p", "MINIMUM", "100"]
     environment = os.environ | {"PYTHONPATH": str(ROOT)}
     ran = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
-    assert (folder / "shops-out.ipynb").exists(), ran.stderr
-    return ran.returncode, nbformat.read(folder / "shops-out.ipynb", 4).cells
+    assert (folder / "open-out.ipynb").exists(), ran.stderr
+    return ran.returncode, nbformat.read(folder / "open-out.ipynb", 4).cells
 
 
 def printed(cells: list[nbformat.NotebookNode]) -> str:
     return "".join(output.get("text", "") for cell in cells for output in cell.get("outputs", ()))
+
+
+@pytest.mark.slow
+def test_a_notebook_runs_as_a_job_and_shares_its_cache_with_an_open_one(shops: Path, monkeypatch: pytest.MonkeyPatch):
+    def run(command: str) -> str:
+        return subprocess.run(words(command), cwd=shops, capture_output=True, text=True, check=True).stdout
+
+    monkeypatch.setenv("XDG_STATE_HOME", str(shops / "state"))
+    cells = "%load_ext mpreg_lab", STEPS.replace("MINIMUM = 0", ""), f"%%mpreg --cache -o run\n{WORKFLOW}", "print(run)"
+    write_notebook(shops, *cells)
+
+    assert "5 steps: 5 done" in run(RUN)
+    assert "east,200" in (shops / "revenue.csv").read_text()
+    assert "shops = save(rows)" in (shops / "shops.html").read_text(encoding="utf-8")
+
+    code, in_open = papermill(shops, *cells, MAGICS, "%mpreg jobs wait")
+    assert code == 0
+    assert "5 steps: 5 cached" in printed(in_open)
+    assert "east,250" in (shops / "revenue.csv").read_text()
+
+    _, listed, watched = map(run, DETACH.splitlines())
+    assert len(listed.splitlines()) == 4
+    assert "5 steps: 5 cached" in watched
 
 
 @pytest.mark.slow

@@ -13,7 +13,7 @@ from tests.thresholds import override
 from tests.thresholds.drawing import DRAWN, REASONS, TABLE, draw, needed
 
 PACKAGE = Path(mpreg_lab.__file__).parent
-WITHOUT_PATHS = ("cli.", "examples.", "load.", "notebook.", "system.windows.", "testing.", "view.")
+WITHOUT_PATHS = ("cli.", "examples.", "jobs.", "load.", "notebook.", "system.windows.", "testing.", "view.")
 """The oracle and the simulator do not compare what these packages do."""
 
 

@@ -37,6 +37,7 @@ from mpreg_lab.client.view_guard import ViewGuard, guard_of
 from mpreg_lab.cluster.local import running_clusters
 from mpreg_lab.errors import MpregError
 from mpreg_lab.notebook import settings
+from mpreg_lab.notebook.kernel import job
 from mpreg_lab.notebook.kernel.current_cell import release_with_cell, with_output
 from mpreg_lab.notebook.output import kept_output, outlets
 from mpreg_lab.support.frames import importing_much, without_collections
@@ -785,6 +786,8 @@ def watch(
     run.is_folded = settings.current.finished == "folded"
     if detach:
         run.on_end(run._deliver_records)  # There may never be a wait for it.
+        if job.current is not None:
+            job.current.detached.append(run)
     else:
         run.cell_has_output = True
         with_output.add(run)

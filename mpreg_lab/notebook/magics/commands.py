@@ -49,6 +49,8 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
 
+from .job_commands import job_commands
+
 if TYPE_CHECKING:
     import pandas as pd
 
@@ -629,6 +631,9 @@ def _cancel(notebook: Notebook, run: str | None = None, *, cluster: str | None =
         raise MagicError(f"%mpreg cancel: {run} does not run here: it was saved, or another program started it")
     named.cancel()
     notebook.say(f"cancelled {run}")
+
+
+COMMANDS.update(job_commands(_table))
 
 
 # --- files --------------------------------------------------------------------------------------------------------

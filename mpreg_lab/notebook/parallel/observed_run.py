@@ -13,6 +13,7 @@ from msgspec.structs import replace
 from mpreg_lab.client.runs.saved_run import DRAWING, SavedRun
 from mpreg_lab.errors import DebugError, SavedRunError
 from mpreg_lab.libraries import catalog
+from mpreg_lab.notebook.kernel import job
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of
 from mpreg_lab.view.formats.exports import Export, Target
@@ -179,6 +180,8 @@ class ObservedRun(SavedRun):
         super().__init__(record, record.small_results())
         self._variables = variables
         self._source = source
+        if job.current is not None:
+            job.current.runs.append(self)
 
     @property
     def results(self) -> dict[str, Any]:

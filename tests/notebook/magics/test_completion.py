@@ -172,7 +172,7 @@ LINES: dict[str, tuple[Command | None, str]] = {
     "work ‸": (FUNCTIONS, "ingest old --resources --cluster --help"),
     "work -r ‸": (FUNCTIONS, "csv gpu gpu-large"),
     "work -r csv,g‸": (FUNCTIONS, "gpu gpu-large"),
-    "  st‸": (None, "start stop status stop-node"),
+    "  st‸": (None, "start stop status store stop-node"),
     "stop ‸": (None, "cluster lab --all --help"),
     "start 3 --transport ‸": (None, "memory ws"),
     "kill work ‸": (None, "ingest old --cluster --help"),
