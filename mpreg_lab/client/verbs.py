@@ -374,6 +374,7 @@ class Verbs(Executor, ABC):
         """Delete the results that nodes store for steps with `cache`."""
         self._check_running()
         for submitter in self._submitters():
+            submitter.cache_clearings += 1
             submitter.call(submitter.aio.clear_cache(), "clear_cache()")
 
     # --- async variants, for any event loop ---

@@ -107,6 +107,8 @@ class Splitter:
                 reason = verdict.why_whole or flow.rules.reason or Cause.NO_WORK.value
                 raise self._source.error(options[0][1], options_need_stages(reason))
         self.lines_with_stages = {each.statement.node.lineno for each in verdicts if each.way == "stages"}
+        with_work = [each for each in verdicts if any(loop.division.rest_has_work for loop in each.loops)]
+        self.lines_with_work_in_rest = {each.statement.node.lineno for each in with_work}
         divided = tuple(f"line {line}: the items " for line in self.lines_with_stages)
         self.doubts = [doubt for doubt in draft.doubts if not doubt.startswith(divided)]
         """Those of the draft, except the reasons for which items that have stages would be one step."""

@@ -9,4 +9,6 @@ def _brief_lines():
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("mpreg_lab.notebook.output.cell_findings.SLOW_LOOP_S", 3600)
         patch.setattr("mpreg_lab.notebook.workflow.building._SLOW_S", 3600)
+        # Otherwise, a busy machine would decide which calls of the notebook are cached.
+        patch.setattr("mpreg_lab.parallel_loops.runtime.keeping.calls.SLOW_S", 3600)
         yield

@@ -112,6 +112,8 @@ class Submitter:
         self.calls: set[CallFuture | Run] = set()
         """The submitted calls that have not ended, or whose callbacks run. A run contains those of `map`."""
         self.caches = False
+        self.cache_clearings = 0
+        """Tells the notebook when to drop the results of its own calls."""
         """Whether all steps and calls use the cache, except those with `always_run`."""
         self.placements = client._placements
         """The functions that only some nodes may run."""

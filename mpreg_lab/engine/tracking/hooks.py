@@ -54,6 +54,7 @@ _CALLERS = (
     "mpreg_lab.parallel_loops.worker.",
     "mpreg_lab.parallel_loops.runtime.running.head_start",
     "mpreg_lab.parallel_loops.runtime.loop",
+    "mpreg_lab.parallel_loops.runtime.keeping.calls",
     "mpreg_lab.node.execution.caller",
     "mpreg_lab.node.execution.awaiting",
     "mpreg_lab.examples",
@@ -139,6 +140,20 @@ def end(ledger: Observer) -> None:
         ledger.is_open = False
         if ledger in _open:
             _open.remove(ledger)
+
+
+@contextmanager
+def nested(start: Callable[[], None]) -> Iterator[None]:
+    """Let a function `begin` a ledger inside a call. The ledger of that call still receives the operations."""
+    enclosing = current_ledgers()
+    token = _current.set(None)
+    try:
+        start()
+        if (ledger := _current.get()) is not None:
+            ledger.enclosing = enclosing
+        yield
+    finally:
+        _current.reset(token)
 
 
 @contextmanager
@@ -310,7 +325,7 @@ def current_ledgers() -> tuple[Observer, ...]:
     if ledger is None:
         return ()
     # A thread that has outlived its call can be working for any other.
-    return (ledger,) if ledger.is_open else () if _current.get() else _needing_all_files()
+    return (*ledger.enclosing, ledger) if ledger.is_open else () if _current.get() else _needing_all_files()
 
 
 def _origin(frame: FrameType | None) -> Origin | None:
@@ -615,8 +630,8 @@ def _in_thread_pool(original: Callable[..., Any]) -> Callable[..., Any]:
     @functools.wraps(original)
     def submit(self: Any, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         ledgers = current_ledgers()
-        if len(ledgers) == 1:
-            return original(self, run, ledgers[0], function, *args, **kwargs)
+        if ledgers and ledgers[-1].enclosing == ledgers[:-1]:
+            return original(self, run, ledgers[-1], function, *args, **kwargs)
         return original(self, function, *args, **kwargs)
 
     return submit

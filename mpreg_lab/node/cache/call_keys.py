@@ -340,6 +340,59 @@ class CallKey:
             _changed[slot] = part
 
 
+class PresentKey(NamedTuple):
+    """The key of a call with its inputs as they are at one moment.
+
+    Attributes:
+        arguments: The digests of the arguments, by their names in messages.
+    """
+
+    key: str
+    parts: Parts
+    arguments: dict[str, bytes]
+
+    def changed_in(self, later: PresentKey) -> str:
+        """Return the name of an argument or a variable that differs in a later key of the call. Empty: none does."""
+        if later.key == self.key:
+            return ""
+        if name := next((name for name, found in self.arguments.items() if later.arguments[name] != found), ""):
+            return f"its {name}"
+        before, after = ({(part.name, part.fingerprint.digest) for part in each.parts.found} for each in (self, later))
+        names = sorted(name for name, _ in before ^ after if not name.startswith("argument "))
+        return repr(names[0]) if names else "a setting of a library"
+
+
+class PresentKeys:
+    """Makes keys for calls between which any code may run. Unlike `CallKey`, it reads all values for each.
+
+    Args:
+        apart: See `CallKey`.
+    """
+
+    def __init__(self, apart: Mapping[str, str]) -> None:
+        self._apart = apart
+        self._prepared: dict[object, _Prepared] = {}
+
+    def key(self, function: Any, args: Sequence[Any], kwargs: Mapping[str, Any], settings: str) -> PresentKey:
+        """Return the key of a call of a function or a class. Raises NotComparableError if a part has no digest."""
+        named = {f"argument {number}": value for number, value in enumerate(args, 1)}
+        named |= {f"argument {name!r}": value for name, value in kwargs.items()}
+        shown = [*parameter_names(function, len(args)), *(f"argument `{name}`" for name in kwargs)]
+        read = ReadOnce(gives_up=True)
+        arguments = {name: read(value) for name, value in named.items()}
+        values = list(named.values())
+        apart = {SETTINGS: settings, **self._apart}
+        form = _form_of(function, arguments, values, apart)
+        code = getattr(function, "__code__", function)  # A loop can make a new function for each call.
+        prepared = self._prepared.get(code)
+        if prepared is None or prepared.form != form or not prepared.is_current(read):
+            parts = _read_parts(function, arguments, values, read)
+            _check_comparable(parts, arguments, [KeyArgument(name, "") for name in shown])
+            prepared = self._prepared[code] = _Prepared(form, parts, function, arguments, apart)
+        digests = {name: found.digest for name, found in zip(shown, arguments.values(), strict=True)}
+        return PresentKey(prepared.digests_with({}).key_for(arguments), prepared.parts, digests)
+
+
 class ReadArguments(NamedTuple):
     """The arguments of a call in the forms that `CallKey` needs."""
 

@@ -64,6 +64,11 @@ class Reuse:
     stretch: Stretch | None = None
     from_outdated: bool = False
 
+    @property
+    def is_rerun(self) -> bool:
+        """Whether the execution begins in the middle of the cell."""
+        return bool(self.left_out) or self.items is not None
+
 
 class Ending(NamedTuple):
     """How an execution has ended.
@@ -120,6 +125,7 @@ class OrderedCell:
         self._own: dict[str, int] = {}
         self._code: dict[int, frozenset[Any]] = {}
         self._value: Any = None
+        self._here_s = 0.0
         self._runs: list[Run] = []
         self._notices: list[Notice] = []
         self._stretch: Stretch | None = None
@@ -134,6 +140,9 @@ class OrderedCell:
         sites.begin_cell()
         loops = Cell(self._options, self._variables, sites.add_site)
         loops.on_loop = self._loop_listener(loops)
+        self.observer.kept_calls = loops.kept_calls
+        if loops.kept_calls is not None:
+            loops.kept_calls.is_fresh = self._reuse.is_rerun
         report = Report(self._variables, runtime.monotonic())
         arguments = (
             text.nodes,
@@ -164,20 +173,22 @@ class OrderedCell:
             finished = ahead.close()
             if failure is not None:
                 failure.offers = finished
-            report.end(loops, None if failure is None else failure.error)
+            report.end(loops, None if failure is None else failure.error, self._here_s)
         self.observer.end(None if failure is None else failure.error)
         return Ending(None if failure else self._value, failure, self._own, self._code, self._runs, self._notices)
 
     def _run_statement(self, position: int, ahead: CallsAhead, loops: Cell) -> None:
         __tracebackhide__ = True
-        code = self._code_for(position, ahead, loops)
+        code = loops.callees.with_kept_calls(list(self._code_for(position, ahead, loops)))
         self._code[position] = code_of(self._text.nodes[position], self._variables)
         self._items = None
         self._forget_versions(position)
         self.observer.begin_statement(position)
+        began_s = runtime.monotonic()
         try:
             value = self._text.execute(self._shell, code, position, self._variables)
         finally:
+            self._here_s += runtime.monotonic() - began_s
             self._note_variables(position)
         self.observer.end_statement()
         ahead.end()

@@ -65,6 +65,7 @@ class CellGraph:
         statements = read_statements(written.body, source, shell.user_ns)
         self._inputs = inputs_of(statements)
         self._observer = Observer(statements)
+        self._observer.kept_calls = cell.kept_calls
         self._variables = CellVariables(shell.user_ns)
         self._logged = log_of(shell.user_ns).current
         self._guard = ViewGuard()

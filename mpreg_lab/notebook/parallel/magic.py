@@ -77,7 +77,7 @@ def read_options(
         out: Keep the graph and the times in this variable, even if the cell fails
         jobs: Run at most N iterations at once. -2 uses all processors but one
         threads: Run the work on threads, for iterations that wait for a service
-        cache: Compute only the iterations that are new or outdated
+        cache: Compute only the iterations and slow calls that are new or outdated
         retries: Retry a failed iteration up to N times
         timeout: The time limit for each attempt of each iteration
         rate: Start at most N iterations per second
@@ -292,6 +292,7 @@ class Transformers(ast.NodeTransformer):
 
         _announce_magics(cell)
         cell = rewrite(cell, register, running.callees.number)
+        cell = running.callees.with_kept_calls(cell)
         if graph is not None:
             graph.add_marks(cell)
         return cell

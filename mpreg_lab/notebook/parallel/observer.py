@@ -41,6 +41,7 @@ from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.notices import NoticeKind, as_notices
 
 if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.keeping.calls import KeptCalls
     from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
     from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
 
@@ -86,6 +87,7 @@ class Observer:
         calls: Returns the calls that nodes make for the statements.
         reasons: Why the notebook has repeated such a call, by the position of its statement.
         running_steps: Returns the statements that are running as steps. None: there are none.
+        kept_calls: None: the cell does not use the cache.
     """
 
     def __init__(
@@ -100,6 +102,7 @@ class Observer:
         self.calls: Callable[[], Sequence[ObservedCall]] = tuple
         self.reasons: Mapping[int, str] = {}
         self.running_steps: Callable[[], ObservedSteps | None] | None = None
+        self.kept_calls: KeptCalls | None = None
         self._steps: list[ObservedSteps] = []
         self._loops: dict[tuple[int, int], _Loop] = {}
         self._doubts: Sequence[str] = () if remarks.doubts is None else remarks.doubts
@@ -271,6 +274,8 @@ class Observer:
         left = sum(total_of(loop.log) - loop.log.done for loop in loops if loop.log is not None)
         left += sum(each.iterations.total - each.iterations.log.done for steps in self._steps for each in steps.loops)
         record.iterations = self._done, self._done + left
+        if (kept := self.kept_calls) is not None:
+            record.kept_calls = kept.hits, kept.hits + kept.kept
         record.add_notices(as_notices(NoticeKind.CODE, list(self._doubts)))
         if self._status is RunStatus.RUNNING:
             record.now_s = runtime.monotonic() - self._began_s

@@ -12,6 +12,7 @@ from mpreg_lab import runtime
 from mpreg_lab.notebook.lineage.cell_log import log_of
 from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.parallel_loops.runtime import loop
+from mpreg_lab.parallel_loops.runtime.reporting.flag_effects import NO_CALLS
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.remarks import WORTH_ADVICE_S, may_advise
 from mpreg_lab.support.timed_output import is_wanted
@@ -32,19 +33,29 @@ class Report:
         self._began_s = began_s
         self._own_s = runtime.monotonic() - began_s
 
-    def end(self, cell: Cell, error: BaseException | None) -> None:
-        """Say what there is to say."""
+    def end(self, cell: Cell, error: BaseException | None, here_s: float = 0.0) -> None:
+        """Say what there is to say.
+
+        Args:
+            here_s: The time of the lines of a workflow cell that were no steps.
+        """
         took_s = runtime.monotonic() - self._began_s
         gain = cell.gain
         cell.flag_effects.say_cached()
+        calls = cell.kept_calls
+        has_kept_calls = calls is not None and bool(calls.hits or calls.kept or calls.is_explained)
+        if calls is not None:
+            calls.close()
         if error is None and not cell.options.is_of_workflow:  # The flags of a workflow cell are not only for loops.
-            cell.flag_effects.say_unused(is_explained=cell.is_explained)
+            cell.flag_effects.say_unused(is_explained=cell.is_explained, has_kept_calls=has_kept_calls)
+        elif error is None and calls is not None and not has_kept_calls and gain is None and here_s >= loop.SLOW_S:
+            _advise(f"The cache has kept nothing of the lines that the notebook has run, because {NO_CALLS}.")
         if error is not None:
             if error is cell.loop_error:
                 _offer_debugger(error)
         elif gain is not None and (took_s >= loop.SLOW_S or gain.cached):
             _draw(lambda: self._say_gain(cell, gain, took_s))
-        elif gain is None and took_s >= WORTH_ADVICE_S:
+        elif gain is None and took_s >= WORTH_ADVICE_S and not has_kept_calls:
             _say_nothing_was_parallel(cell)
         cell.loop_error = None  # Its traceback has the variables of functions.
         self._note_files(cell)

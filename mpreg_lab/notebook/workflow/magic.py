@@ -90,7 +90,13 @@ def _in_order(cell: WorkflowCell, text: CellText, *, has_steps: bool) -> CellInO
     options = cell.options
     cluster = options.cluster or settings.current.cluster
     loops = CellOptions(
-        options.jobs, options.threads, always=options.always, cluster=cluster, is_of_workflow=True, keeps_effects=True
+        options.jobs,
+        options.threads,
+        options.cache,
+        always=options.always,
+        cluster=cluster,
+        is_of_workflow=True,
+        keeps_effects=True,
     )
     flags = Flags(options.name, options.notebook, loops, options.out, options.timeout)
     steps = partial(_steps_for_rerun, options, text) if has_steps else None

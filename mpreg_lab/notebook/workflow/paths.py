@@ -7,6 +7,7 @@ runs on the user's own cluster of processes, or has --always          steps, or 
 any other                                                             in order
 
 A cell leaves the path of steps if a line needs the notebook or was doubted, or if a slow loop would be one step.
+With the cache, it also does if one step would make several slow calls.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.local import AUTOMATIC, LocalCluster
 from mpreg_lab.errors import NotationError
 from mpreg_lab.notebook import settings
-from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, members
+from mpreg_lab.notebook.clusters import AnyCluster, client_of, has_only_threads, members, running_cluster
 from mpreg_lab.notebook.in_order.cell_text import CellText, read_text
 from mpreg_lab.parallel_loops.analysis.accesses import AccessReader, Cost
 from mpreg_lab.system import IN_BROWSER
@@ -71,12 +72,34 @@ def _with_stretches(cell: WorkflowCell, *, divides_loops: bool) -> ReadCell | Ce
     path = read_or_divide(cell)
     if isinstance(path, CellDivision):
         _say_why(cell, path.reason)
+    elif path is not None and (keeping := _keeping_calls(path)) is not None:
+        return keeping
     elif path is not None and divides_loops and not (path.flow.rules.may_be_cached or path.flow.rules.stated):
         line, why = _serial_loop(path)
         if why and (divided := divide(cell, staying=[line])) is not None:
             _say_why(cell, why)
             return divided
     return path
+
+
+def _keeping_calls(read: ReadCell) -> CellDivision | None:
+    """Divide a cached cell if one of its steps would lose finished calls. Other machines keep their steps."""
+    cell, options = read.cell, read.cell.options
+    if not read.flow.rules.may_be_cached or read.flow.rules.stated or options.always or settings.current.retries:
+        return None
+    cluster = running_cluster(options.notebook, options.cluster)
+    is_cached = options.cache or (cluster is not None and client_of(cluster).caches)
+    if not is_cached or not isinstance(cluster, LocalCluster | None):
+        return None
+    from .hidden_calls import lines_with_hidden_calls  # It imports the engine of loops.
+
+    lines = lines_with_hidden_calls(read)
+    divided = divide(cell, staying=lines) if lines else None
+    if divided is not None and not options.notebook.silent:
+        terminal.say(
+            f"line {lines[0]} would be cached only as a whole, so the notebook runs it, and keeps each slow call"
+        )
+    return divided
 
 
 def _say_why(cell: WorkflowCell, why: str) -> None:

@@ -8,7 +8,7 @@ loop are global ones in both, as they are in the cell.
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from itertools import count, groupby
 from types import CodeType
 from typing import Any, NamedTuple, TypeVar
@@ -32,11 +32,16 @@ _AS_IN_CELL = "<module>"
 
 
 class Origin(NamedTuple):
-    """The place of a loop, which tracebacks show, and the flags of `from __future__` in its cell."""
+    """The place of a loop, which tracebacks show, and the flags of `from __future__` in its cell.
+
+    Attributes:
+        with_kept_calls: Lets the calls of some statements for the notebook use the cache, if the cell does.
+    """
 
     file: str
     line: int
     flags: int = 0
+    with_kept_calls: Callable[[list[ast.stmt]], list[ast.stmt]] = list
 
 
 def input_name(line: Line, variable: str) -> str:
@@ -78,6 +83,7 @@ def compile_work(
 def compile_replay(division: DividedLoop, origin: Origin) -> CodeType:
     """Return the code of a function that receives the trace of an iteration, and runs its `after` statements."""
     body = [_FromInputs().visit(copied_tree(statement)) for statement in _Replay(division).block(division.lines)]
+    body = origin.with_kept_calls(body)
     return _compiled(_function("replay", [TRACE], _noting_break(body), division.variables.assigned), origin)
 
 
@@ -90,7 +96,7 @@ def compile_plain(
         is_comprehension: Whether its variables are local ones, as in a comprehension.
     """
     shared = set() if is_comprehension else {name for statement in body for name in bound_by(statement)}
-    statements = [WithoutAnnotations().visit(copied_tree(statement)) for statement in body]
+    statements = origin.with_kept_calls([WithoutAnnotations().visit(copied_tree(statement)) for statement in body])
     return _compiled(_function("body", parameters, _noting_break(statements), shared), origin)
 
 

@@ -57,6 +57,7 @@ _MOST_BLOCKS = 20
 METHODS = ("apply", "map", "applymap", "progress_apply", "progress_map", "progress_applymap")
 _USE_ALL_ITEMS = ("sum", "list", "tuple", "set", "dict", "sorted", "min", "max", "Counter")
 _METHODS_THAT_USE_ALL = ("join", "concat", "DataFrame", "Series")
+_READ_AT_ONCE = (*_USE_ALL_ITEMS, *_METHODS_THAT_USE_ALL, "any", "all", "next", "mean", "fromiter")
 _RUN_TEXTS = ("query", "eval", "sql", "execute")
 _PASS_ITEMS_ON = ("enumerate", "zip")
 _BRANCHES = ast.If | ast.Match | ast.Try | ast.With
@@ -147,6 +148,38 @@ def rewrite(
     rewriter = _Rewriter(cell, register, callees, local_names)
     rewritten: ast.Module = rewriter.with_callees(rewriter.visit(cell))
     return ast.fix_missing_locations(rewritten)
+
+
+def with_kept_calls(code: Any, callees: int) -> Any:
+    """Return a copy of a node or a list in which all calls can use the cache, also those that ask for no callee.
+
+    Code that can outlive its statement stays as it is, such as the functions that it defines.
+    """
+    if isinstance(code, list):
+        return [with_kept_calls(part, callees) for part in code]
+    is_ours = isinstance(code, ast.Lambda) and [each.arg for each in code.args.args] == ["<items>"]
+    is_left = isinstance(code, Definition | ast.ClassDef | ast.GeneratorExp | ast.TypeAlias | ast.Name) and not is_ours
+    return code if is_left or not isinstance(code, ast.AST) else _with_kept_calls_inside(code, callees)
+
+
+def _with_kept_calls_inside(code: Any, callees: int) -> Any:
+    node = copy.copy(code)
+    for name, part in ast.iter_fields(code):
+        setattr(node, name, part if name == "annotation" else with_kept_calls(part, callees))
+    match node:
+        case ast.Lambda(body=ast.GeneratorExp()):
+            node.body = _with_kept_calls_inside(node.body, callees)
+        case ast.Call(ast.Name(name) | ast.Attribute(attr=name), [ast.GeneratorExp(), *_]) if name in _READ_AT_ONCE:
+            node.args[0] = _with_kept_calls_inside(node.args[0], callees)
+    is_written = isinstance(node, ast.Call) and hasattr(node, "lineno") and hasattr(node.func, "lineno")
+    if is_written and _may_be_of_user(node.func) and not _is_redirected(node.func):
+        _redirect(node, callees, "kept")
+        ast.fix_missing_locations(node.func)
+    return node
+
+
+def _is_redirected(function: ast.expr) -> bool:
+    return isinstance(function, ast.Call) and not _may_be_of_user(function.func) and hasattr(function.func, "attr")
 
 
 def levels_of(loop: ast.For) -> list[ast.For]:

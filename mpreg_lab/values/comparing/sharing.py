@@ -149,6 +149,33 @@ def share_objects(first: Any, second: Any) -> bool:
     return _has_view_of(own, other) or _has_view_of(other, own)
 
 
+def links_between(value: Any, other: Any) -> list[tuple[Path, Path]] | None:
+    """Return the paths at which a value has objects of another one, each with the path there.
+
+    None: it shares something that a copy cannot get by a path, such as the memory of an array.
+    """
+    own = places_in(value)
+    if not own:
+        return []
+    others = places_in(other)
+    if id(UNSEARCHED) in own or id(UNSEARCHED) in others:
+        others.pop(id(UNSEARCHED), None)
+        if not all_changing_parts(value, others).isdisjoint(all_changing_parts(other) - others.keys()):
+            return None
+    links = []
+    unshared: Places = {}
+    search = Search(value, others, with_cells=True)
+    for part, path in search:
+        if id(part) not in others:
+            unshared[id(part)] = part, path
+        elif path is None or (source := others[id(part)][1]) is None:
+            return None
+        else:
+            links.append((path, source))
+    is_incomplete = search.is_cut and not all_changing_parts(value).isdisjoint(others)
+    return None if is_incomplete or _has_view_of(unshared, others) else links
+
+
 def _has_view_of(views: Places, wholes: Places) -> bool:
     memory = Memory(part for part, _ in wholes.values())
     return bool(memory) and any(may_share_memory(part) and memory.around(part) for part, _ in views.values())

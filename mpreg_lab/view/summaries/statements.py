@@ -153,6 +153,7 @@ class ObservedRecord(LinesRecord):
         batches: The step that runs the iteration in each row, unless the notebook does.
         progress: That of the loop or the `map` that the cell is running. None: there is none.
         iterations: How many iterations of the parallel loops that have ended are done, and how many they have.
+        kept_calls: How many slow calls in the notebook came from the cache, and how many it has now.
         verdict: What the cell has gained from these. None: it does not say.
         hint: A further remark for the header. May be empty.
     """
@@ -175,6 +176,7 @@ class ObservedRecord(LinesRecord):
         self.unlisted: dict[int, Counter[StepStatus]] = {}
         self.progress: ProgressLine | None = None
         self.iterations = 0, 0
+        self.kept_calls = 0, 0
         self.verdict: Verdict | None = None
         self.hint = ""
         self._statements = len(statements)
@@ -205,6 +207,9 @@ class ObservedRecord(LinesRecord):
             return f"{done:,} of {counted(self._statements, 'statement')} done"
         states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
         text = f"{counted(self._statements, 'statement')}: {states}"
+        hits, calls = self.kept_calls
+        if calls:
+            text += f" · {counted(calls, 'call')} " + (f"({hits:,} cached)" if hits else "kept")
         done, total = self.iterations
         if self.verdict is not None:
             return f"{text} · {self.verdict.counts}"

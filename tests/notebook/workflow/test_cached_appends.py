@@ -52,9 +52,9 @@ def notebook(shell, tmp_path, monkeypatch):
     ],
 )
 def test_a_second_run_appends_its_rows_or_says_that_it_has_not(notebook, text, lines, words):
-    said(notebook, text, "--cache")
+    said(notebook, text, "--always --cache")
 
-    message = " ".join(line for line in said(notebook, text, "--cache") if "append" in line)
+    message = " ".join(line for line in said(notebook, text, "--always --cache") if "append" in line)
 
     assert sum(len(path.read_text().splitlines()) for path in Path().glob("out*")) == lines
     assert words in message if words else not message
@@ -63,7 +63,7 @@ def test_a_second_run_appends_its_rows_or_says_that_it_has_not(notebook, text, l
 def test_a_statement_that_empties_its_folder_before_it_appends_is_cached(notebook):
     text = LOOP + "shutil.rmtree('out', ignore_errors=True); Path('out').mkdir(); export('out/a.csv')"
 
-    messages = [line for _ in range(2) for line in said(notebook, text, "--cache -o run")]
+    messages = [line for _ in range(2) for line in said(notebook, text, "--always --cache -o run")]
 
     assert not [line for line in messages if "append" in line]
     assert notebook.user_ns["run"].record.steps["(for k in range(2): …)"].status == "cached"

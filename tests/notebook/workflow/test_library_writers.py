@@ -192,7 +192,7 @@ def test_a_parallel_cell_names_the_file_that_its_iterations_share(notebook, caps
 
 def test_a_result_of_a_release_stays_a_hit_only_if_it_has_noted_all_its_files(notebook):
     def status_of(call):
-        said(notebook, f"n = 0\nwhile n < 1:\n    n += len([{call}])", "--cache -o run")
+        said(notebook, f"n = 0\nwhile n < 1:\n    n += len([{call}])", "--always --cache -o run")
         return notebook.user_ns["run"].record.steps["n"].status
 
     run(notebook, "TABLE = pd.DataFrame([1])\nPATH = 'a.nc'\ndef load(): return pd.read_csv(PATH)")

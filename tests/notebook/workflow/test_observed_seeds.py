@@ -168,7 +168,7 @@ def test_a_step_that_seeds_is_cached_whatever_the_state_before_it_unless_it_draw
 
     def hits(items):
         notebook.run(f"xs = {items}\nnp.random.rand()")
-        variables, _ = workflow(notebook, cell, "--assign --cache -o last")
+        variables, _ = workflow(notebook, cell, "--always --assign --cache -o last")
         (block,) = (step for name, step in variables["last"].record.steps.items() if "for" in name)
         return block.status.value == "cached"
 

@@ -10,17 +10,20 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
 from types import CodeType, FrameType, FunctionType, MethodType
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.accesses import is_own_function
-from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
+from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop, with_kept_calls
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
 from mpreg_lab.parallel_loops.runtime.planning.history import own_code
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.support.frames import is_top_level
 from mpreg_lab.values.inspection.bytecode import mentions
+
+if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.keeping.calls import KeptCalls
 
 _MOST_CALLS = 20
 _PERIOD_S = 0.1
@@ -44,6 +47,7 @@ class Callees:
     Args:
         add_site: Adds an object to SITES, and returns its number.
         make_site: Returns the `Site` for a loop.
+        kept_calls: None: the cell does not use the cache.
 
     Attributes:
         number: Its own in SITES.
@@ -57,7 +61,9 @@ class Callees:
         add_site: Callable[[Any], int],
         make_site: Callable[[WrittenLoop], Any],
         budget: Budget,
+        kept_calls: KeptCalls | None,
     ) -> None:
+        self._kept_calls = kept_calls
         self._options = options
         self._notebook = notebook
         self._add_site = add_site
@@ -71,6 +77,19 @@ class Callees:
 
     def callee(self, called: Any) -> Any:
         """Return what to call instead. For most values, that is the value itself."""
+        instead = self._with_loops(called)
+        return instead if self._kept_calls is None else self._kept_calls.around(called, instead)
+
+    def kept(self, called: Any) -> Any:
+        """The same with the cache, for a function whose loops stay as they are."""
+        assert self._kept_calls is not None
+        return self._kept_calls.around(called)
+
+    def with_kept_calls(self, code: Any) -> Any:
+        """Return some statements of the cell whose calls use the cache, if the cell does."""
+        return code if self._kept_calls is None else with_kept_calls(code, self.number)
+
+    def _with_loops(self, called: Any) -> Any:
         kind: Any = type(called)
         if kind is FunctionType:
             return self._copy_of(called) or called

@@ -29,6 +29,7 @@ from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning import history
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
+from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources
 from mpreg_lab.parallel_loops.runtime.reporting.flag_effects import FlagEffects
 from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
@@ -40,6 +41,7 @@ from . import tables
 from .callees import Callees
 
 if TYPE_CHECKING:
+    from mpreg_lab.parallel_loops.runtime.keeping.calls import KeptCalls
     from mpreg_lab.parallel_loops.runtime.reporting.progress import LoopProgress
     from mpreg_lab.view.summaries.gain import Gain
 
@@ -73,6 +75,7 @@ class Cell:
         add_site: Adds an object to SITES, and returns its number.
 
     Attributes:
+        kept_calls: None: it does not use the cache.
         resting: The inner loops that have proved brief since the outermost loop began.
         nests: That of each loop that is running, the innermost last.
         is_explained: Whether one of its loops has said why it runs in order.
@@ -88,7 +91,12 @@ class Cell:
         history.forget_failures()
         self._add_site = add_site
         self.budget = Budget(is_limited=not options.asks_for_nodes)
-        self.callees = Callees(options, notebook, add_site, self._make_site, self.budget)
+        self.kept_calls: KeptCalls | None = None
+        if LoopNodes(options, notebook).use_cache:
+            from mpreg_lab.parallel_loops.runtime.keeping import calls
+
+            self.kept_calls = calls.KeptCalls(options, notebook)
+        self.callees = Callees(options, notebook, add_site, self._make_site, self.budget, self.kept_calls)
         self.resting: set[Site] = set()
         self.flag_effects = FlagEffects(options)
         self._has_own_loop = False
@@ -119,6 +127,11 @@ class Cell:
             keeps_effects=given.keeps_effects,
         )
         return Site(loop, self, options)
+
+    @property
+    def hits(self) -> int:
+        """The number of calls so far that came from the cache."""
+        return 0 if self.kept_calls is None else self.kept_calls.hits
 
     def look_again(self) -> None:
         """End all rests after an outermost loop. The next line may give the same functions much more work."""
@@ -166,6 +179,12 @@ class Site:
         self._brief_executions = 0
         self._has_stayed = False
         self._fed: list[Iterable[Any]] = []
+        self._earlier_hits = 0
+
+    @property
+    def _has_hits(self) -> bool:
+        """Whether this execution has taken calls from the cache. It may then only seem brief."""
+        return self._cell.hits > self._earlier_hits
 
     # --- the header of a loop ---
 
@@ -222,12 +241,14 @@ class Site:
         self._is_exhausted = stretch is None
         self.stretch = () if stretch is None else stretch
         self.is_slow = loop.iteration_s > _SLOW_ITERATION_S or loop.planner.done + loop.size <= _SLOW_STRETCH
+        self.is_slow |= self._has_hits
         return stretch is not None or self.values is not None
 
     def stays_slow(self) -> bool:
         """Begin an iteration of a `while`. Return False if the rest should run as it was written."""
         self._rounds += 1
         self.is_slow = (self._rounds - _SLOW_STRETCH) * _SLOW_ITERATION_S <= runtime.monotonic() - self._began_s
+        self.is_slow |= self._has_hits
         return self.is_slow
 
     def __exit__(self, _kind: object, error: BaseException | None, _frames: TracebackType | None) -> None:
@@ -362,6 +383,7 @@ class Site:
     ) -> LoopExecution:
         self._began_s = runtime.monotonic()
         self._stopwatch = Stopwatch()
+        self._earlier_hits = self._cell.hits
         return self._new_loop(frame, node, sources, private)
 
     @Stopwatch.all_paused()
@@ -370,7 +392,8 @@ class Site:
         nests.append(nests[-1] if nests else Nest(self._cell.budget))
         written = self._written
         notebook = self._cell.notebook
-        origin = Origin(frame.f_code.co_filename, written.line, frame.f_code.co_flags & _ANNOTATIONS)
+        flags = frame.f_code.co_flags & _ANNOTATIONS
+        origin = Origin(frame.f_code.co_filename, written.line, flags, self._cell.callees.with_kept_calls)
         enclosing: Callable[[], Scope] = partial(Scope, ScopeKind.CELL, frame.f_globals, frame.f_globals, notebook)
         if written.function is not None and written.obstacle is None and written.kind != "method":
             from .frames import FunctionFrame
@@ -409,6 +432,8 @@ class Site:
             loop.logbook.close(failure, loop.nodes.start_s)
             raise
         finally:
+            if loop.has_used_nodes and self._cell.kept_calls is not None:
+                self._cell.kept_calls.note_loop_on_nodes(has_effects=loop.logbook.has_effects)
             if self._cell.on_loop is not None:
                 self._cell.on_loop(self._written, loop, True)
             loop.collected = None  # The execution is in a cycle.
@@ -418,7 +443,7 @@ class Site:
         if not self._cell.nests:
             self._cell.look_again()
         self._has_stayed = not loop.has_used_nodes
-        if loop.has_used_nodes:
+        if loop.has_used_nodes or self._has_hits:
             self._brief_executions = 0
         elif not self._options.always:
             self._rest_if_brief(now_s, loop)

@@ -143,7 +143,9 @@ class Planner:
         cost = max(map(AccessReader(scope.variables, scope.globals, [self._node]).cost_of, self._node.body))
         if options.for_each_item:
             is_long = left is not None and left > _MOST_UNMEASURED
-            return (cost is Cost.HEAVY or (cost is Cost.SOME and not is_long)) and self._prepare()
+            # The flags of a workflow cell are not meant for each of its brief loops.
+            takes_brief = not is_long and not options.is_of_workflow
+            return (cost is Cost.HEAVY or (cost is Cost.SOME and takes_brief)) and self._prepare()
         if cost is Cost.NONE or (left == 1 and len(levels_of(self._node)) == 1):
             return False
         last = self._memory.meter

@@ -27,8 +27,9 @@ from mpreg_lab.engine.calling.loop_batches import CHECKS_ITSELF
 from mpreg_lab.engine.items.reach import Reach
 from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
+from mpreg_lab.engine.tracking.unseen import uses_clock
 from mpreg_lab.engine.tracking.watch import are_observed, paths_for_native_code
-from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function
+from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function, is_trivial
 from mpreg_lab.parallel_loops.analysis.compiling import PLAN, RUN, Origin, compile_work, earlier_input_names
 from mpreg_lab.parallel_loops.analysis.division import (
     DividedLoop,
@@ -169,6 +170,8 @@ class Prepared:
         self._check_modules_and_classes()
         self._check_recorded_warnings()
         self.function = self._function()
+        if options.cache and not options.for_whole_loop and self._only_calls_can_be_cached():
+            raise StaysError(Reason(0, "uses the date or the time, so only its calls can be cached", Cause.SETTING))
         self.earlier_names = earlier_input_names(self.division) if options.cache else ()
         globals_ = context.scope.notebook
         libraries = self.libraries | self._imported_by_work()
@@ -183,6 +186,13 @@ class Prepared:
         )
         if (reason := self.library_settings.missing_for(libraries)) is not None:
             raise StaysError(reason)
+
+    def _only_calls_can_be_cached(self) -> bool:
+        """Whether the clock keeps the iterations out of the cache, but no function that they call."""
+        called = [each for each in self._own_functions() if each is not self.function]
+        if all(map(is_trivial, called)) or not uses_clock(Parts(only_references).follow(self.function)):
+            return False
+        return any(not is_trivial(each) and not uses_clock(Parts(only_references).follow(each)) for each in called)
 
     def _ordered_effect(self) -> Reason | None:
         """Return what the work does outside of its process that must keep its order."""

@@ -129,7 +129,11 @@ class Prefetcher:
         self._variables = variables = division.variables
         self._namespace = namespace = prepared.context.scope.variables
         self.lookups = {name: compile_expression(node, prepared.origin) for name, node in division.lookups.items()}
-        self._lines = [(line, compile_statement(line.node, prepared.origin)) for line in division.before]
+        origin = prepared.origin
+        nodes = origin.with_kept_calls([line.node for line in division.before])
+        self._lines = [
+            (line, compile_statement(node, origin)) for line, node in zip(division.before, nodes, strict=True)
+        ]
         self._scope = dict(namespace) if self._lines or self.lookups else {}
         self._forecasts = [Forecast(growing, prepared.origin) for growing in division.growing]
         self._counters = sorted(

@@ -13,6 +13,8 @@ from mpreg_lab.parallel_loops.analysis.rewriting import WrittenLoop
 from mpreg_lab.parallel_loops.runtime.loop import LoopExecution
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 
+NO_CALLS = "it has made no slow call of your own functions"
+
 
 class FlagEffects:
     """What the flags of one execution of a cell have done."""
@@ -48,18 +50,23 @@ class FlagEffects:
             else:
                 terminal.advise(f"{text}.")
 
-    def say_unused(self, *, is_explained: bool) -> None:
+    def say_unused(self, *, is_explained: bool, has_kept_calls: bool) -> None:
         """Name the flags that had no effect.
 
         Args:
             is_explained: Whether a loop has said that it runs in order, and without the flags.
+            has_kept_calls: Whether the cache has served calls in the notebook, or has said why it does not.
         """
-        flags = self._options.for_each_item
+        flags = [flag for flag in self._options.for_each_item if flag != "--cache" or not has_kept_calls]
         if flags and self._library_calls:
             calls = " and ".join(f"{name}()" for name in self._library_calls)
             _say_without_effect(flags, f"on {calls}: flags for single iterations do not apply to scikit-learn")
-        elif not self._has_used_nodes and not is_explained:
-            flags = [flag for flag in flags if flag != "--seed"]  # The notebook has a stream of its own.
+        elif not self._has_used_nodes and "--cache" in flags:
+            _say_without_effect(
+                ["--cache"], f"in this cell, because none of its loops has run on nodes, and {NO_CALLS}"
+            )
+        if not (flags and self._library_calls) and not self._has_used_nodes and not is_explained:
+            flags = [flag for flag in flags if flag not in ("--seed", "--cache")]  # The notebook has its own stream.
             if not self._has_loop:
                 flags += self._options.for_whole_loop
             _say_without_effect(flags, "in this cell, because none of its loops has run on nodes")

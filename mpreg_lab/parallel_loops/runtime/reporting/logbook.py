@@ -49,6 +49,7 @@ class Logbook:
         is_sweep: Whether it should have them however brief its iterations are, because its cell shows a table of them.
         has_tasks: Whether the items are the tasks of a call of scikit-learn.
         has_cached_requests: Whether an iteration from the cache has asked a service when it ran.
+        has_effects: Whether an iteration on a node or from the cache has used a file or a service.
     """
 
     def __init__(
@@ -64,6 +65,7 @@ class Logbook:
         self.is_sweep = False
         self.has_tasks = False
         self.has_cached_requests = False
+        self.has_effects = False
         self._has_large_items = False
         self._next_to_send = 0
         self._stretch_from = 0

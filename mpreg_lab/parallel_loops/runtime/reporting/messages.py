@@ -73,7 +73,8 @@ def say_in_order(line: int, reason: Reason, options: CellOptions, *, is_long: bo
     Args:
         is_long: Whether it may take long enough to be worth a remedy.
     """
-    flags = [flag for flag in options.for_each_item if flag != "--seed"]  # The notebook has a stream of its own.
+    # The notebook has a stream of its own, and keeps its slow calls.
+    flags = [flag for flag in options.for_each_item if flag not in ("--seed", "--cache")]
     without = f", without {' and '.join(flags)}" if flags else ""
     text = f"line {line}: the loop runs in order{without}, because {cause_of(line, reason)}"
     if flags:  # A rate that does not hold is more than a matter of speed.

@@ -505,6 +505,9 @@ class ParallelRun:
             self._conflicts.files.stamp_anew(result.effects)
         found = iterations_of(result, error, [iteration.inputs for iteration in iterations], self._prepared)
         self._returned += found
+        self._logbook.has_effects |= any(
+            each and (each.read or each.listed or each.changed or each.reached) for each in result.effects
+        )
         if call.is_hit:
             self._logbook.has_cached_requests |= any(each.has_made_requests for each in found)
         if error is None and found[-1].trace is not None:
