@@ -66,6 +66,7 @@ class Finding:
         cell: Its number, from 1.
         aspect: One of `ASPECTS`. Others cannot have a reason.
         is_in_order: Whether the notebook has run the cell in order.
+        printed: What the cell has printed.
     """
 
     program: str
@@ -74,6 +75,7 @@ class Finding:
     aspect: str
     text: str
     is_in_order: bool = False
+    printed: str = ""
 
     def __str__(self) -> str:
         return f"{self.program}, cell {self.cell}, {self.aspect} against {self.baseline}: {self.text}"
@@ -102,7 +104,9 @@ def findings_in(program: Program, now: list[Outcome], baseline: str, then: list[
     for number, (cell, outcome, facts) in enumerate(zip(cells, now, then, strict=True), 1):
         changes = _changes(cell, outcome, facts)
         is_in_order = outcome.seen.is_in_order
-        findings += [Finding(program.name, baseline, number, *change, is_in_order) for change in changes]
+        findings += [
+            Finding(program.name, baseline, number, *change, is_in_order, outcome.seen.printed) for change in changes
+        ]
     return findings
 
 
@@ -234,7 +238,9 @@ class _SavedCell(IPyNbCell):
     def __init__(self, code: str) -> None:
         self.cell = nbformat.v4.new_code_cell(code)
         patterns = get_sanitize_patterns((ROOT / "notebooks" / "nbval_sanitize.cfg").read_text("utf-8"))
-        self.parent = SimpleNamespace(sanitize_patterns={}, skip_compare=("output_type", "name", "metadata"))
+        self.parent = SimpleNamespace(
+            sanitize_patterns={}, setup=None, skip_compare=("output_type", "name", "metadata")
+        )
         self.colors = SimpleNamespace(FAIL="", OKBLUE="", ENDC="")
         self.difference = ""
         # Imported late, because the command line chooses the package.

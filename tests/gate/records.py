@@ -56,11 +56,13 @@ class Loss(Reason, frozen=True):
         gain: What users get in return.
         upgrade: A quote from the step in the changelog that tells them what to do.
         in_order: Whether it only holds for cells that the notebook runs in order.
+        said: It only holds for cells that have printed this text.
     """
 
     gain: str
     upgrade: str
     in_order: bool = False
+    said: str = ""
 
     def __post_init__(self) -> None:
         super().__post_init__()
@@ -72,7 +74,7 @@ class Loss(Reason, frozen=True):
         return self.gain
 
     def excuses(self, finding: Finding) -> bool:
-        is_on_path = finding.is_in_order or not self.in_order
+        is_on_path = (finding.is_in_order or not self.in_order) and self.said in finding.printed
         return finding.baseline not in (WHOLE, PYTHON) and is_on_path and super().excuses(finding)
 
 

@@ -22,6 +22,7 @@ FOLDERS = {
     "cached_credentials.py": HERE / "fixtures" / "credentials",
     "cached_assignments.py": HERE / "fixtures" / "assignments",
     "cached_logs.py": HERE / "fixtures" / "logs",
+    "kept_calls.py": HERE / "fixtures" / "calls",
 }
 WAYS = ("threads", "processes")
 # Keys contain the build of Python and the versions of libraries. These must not decide the test, also on the nodes.

@@ -69,12 +69,16 @@ def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tm
     assert (tmp_path / "job.log").read_text() == ""
 
 
+def test_the_calls_that_a_notebook_has_kept_are_hits(tmp_path):
+    assert_hits("kept_calls.py", "format-1", "processes", tmp_path)
+
+
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert (FORMAT, len(BatchResult._fields), len(Effects._fields), max(Event)) == (4, 11, 5, 17)
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 
-@pytest.mark.parametrize("program", FOLDERS)
+@pytest.mark.parametrize("program", [program for program in FOLDERS if program != "kept_calls.py"])
 def test_the_cache_of_an_older_python_opens_and_gets_the_same_values(program, tmp_path):
     assert_hits(program, "fa53dd61", "processes", tmp_path, python="3.11")
 

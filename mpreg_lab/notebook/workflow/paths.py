@@ -34,6 +34,7 @@ from mpreg_lab.workflow.steps.attributes import look_up
 
 from .division import CellDivision, divide, read_or_divide
 from .doubted_lines import doubted_lines
+from .hidden_calls import lines_with_hidden_calls
 from .reading import ReadCell, WorkflowCell, read_quietly
 
 
@@ -91,14 +92,10 @@ def _keeping_calls(read: ReadCell) -> CellDivision | None:
     is_cached = options.cache or (cluster is not None and client_of(cluster).caches)
     if not is_cached or not isinstance(cluster, LocalCluster | None):
         return None
-    from .hidden_calls import lines_with_hidden_calls  # It imports the engine of loops.
-
     lines = lines_with_hidden_calls(read)
     divided = divide(cell, staying=lines) if lines else None
-    if divided is not None and not options.notebook.silent:
-        terminal.say(
-            f"line {lines[0]} would be cached only as a whole, so the notebook runs it, and keeps each slow call"
-        )
+    if divided is not None:
+        _say_why(cell, f"line {lines[0]} would be cached only as a whole")
     return divided
 
 

@@ -367,3 +367,18 @@ def test_a_new_kernel_continues_after_the_last_finished_call_of_one_that_has_die
     generator = random.Random(1)
     assert finished.stdout.splitlines()[-1] == str([generator.random() for _ in range(5)]), finished.stderr
     assert (tmp_path / "calls").read_text() == "01234"
+
+
+@pytest.mark.parametrize("magic", MAGICS)
+def test_a_function_with_more_epochs_continues_after_its_kept_calls(kernel, magic):
+    kernel.begin("def train(count):\n    w = []\n    for _ in range(count):\n        w = epoch(w)\n    return w")
+    counts = [kernel.run(magic, "w = train(N)", f"N = {epochs}")[1] for epochs in (3, 3, 5)]
+    assert (counts, kernel.cells.names["w"]) == ([3, 0, 2], [0, 1, 2, 3, 4])
+
+
+def test_a_loop_of_brief_calls_and_a_cell_with_always_stay_one_cached_step(kernel):
+    kernel.begin("def add(w):\n    return w + [len(w)]")
+    for flags, function in (("", "add"), ("--always", "epoch")):
+        for _ in range(2):
+            kernel.run(f"{MAGICS[1]} {flags} -o run", FORMS[0].replace("epoch", function))
+        assert {step.status for step in kernel.cells.names["run"].record.steps.values()} == {"cached"}, function

@@ -91,16 +91,16 @@ class Cell:
         history.forget_failures()
         self._add_site = add_site
         self.budget = Budget(is_limited=not options.asks_for_nodes)
+        self.nests: list[Nest] = []
         self.kept_calls: KeptCalls | None = None
         if LoopNodes(options, notebook).use_cache:
             from mpreg_lab.parallel_loops.runtime.keeping import calls
 
-            self.kept_calls = calls.KeptCalls(options, notebook)
+            self.kept_calls = calls.KeptCalls(options, notebook, partial(bool, self.nests))
         self.callees = Callees(options, notebook, add_site, self._make_site, self.budget, self.kept_calls)
         self.resting: set[Site] = set()
         self.flag_effects = FlagEffects(options)
         self._has_own_loop = False
-        self.nests: list[Nest] = []
         self.is_explained = False
         self.loop_error: BaseException | None = None
         self.gain: Gain | None = None

@@ -54,6 +54,7 @@ class _Function:
     in_vain: int = 0
     in_vain_s: float = 0.0
     problem: str = ""
+    may_be_repeated: bool = False
     has_old_replies: bool = False
     appended: str = ""
 
@@ -61,13 +62,17 @@ class _Function:
 class KeptCalls:
     """The calls of one execution of a cell. Call `close` in any case.
 
+    Args:
+        is_in_loop: Returns whether a loop of the cell may be running.
+
     Attributes:
         hits, kept: The numbers of calls that came from the cache, and that were added to it.
         is_explained: Whether it has said why a call is not kept.
         is_fresh: Whether all calls run. A rerun begins in the middle of a cell, and would repeat earlier draws.
     """
 
-    def __init__(self, options: CellOptions, notebook: dict[str, Any]) -> None:
+    def __init__(self, options: CellOptions, notebook: dict[str, Any], is_in_loop: Callable[[], bool]) -> None:
+        self._is_in_loop = is_in_loop
         self._options = options
         self._notebook = notebook
         self._thread: object = runtime.current_thread()
@@ -90,12 +95,15 @@ class KeptCalls:
         Args:
             instead: What makes the call, such as a copy with rewritten loops. None: the value itself.
         """
-        instead = called if instead is None else instead
-        function = function_in(called)
+        is_followed = instead is not None
+        instead = instead if is_followed else called
+        function = _function_in(called)
         if function is None:
             return instead
         address = id(function.__code__)
         known = self._functions[address] if address in self._functions else self._examine(function)
+        if known is not None and not is_followed:
+            known.may_be_repeated = True  # The cell does not follow the loop around such a call.
         return instead if known is None else partial(self._call, known, called, instead)
 
     def _examine(self, function: FunctionType) -> _Function | None:
@@ -112,7 +120,7 @@ class KeptCalls:
     def _call(self, known: _Function, called: Any, instead: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
         __tracebackhide__ = True
         began_s = runtime.monotonic()
-        call = self._watched(called, args, kwargs) if self._is_worth_watching(known, began_s) else None
+        call = self._watched(known, called, args, kwargs) if self._is_worth_watching(known, began_s) else None
         if call is not None and not self.is_fresh and call.find():
             self._note_hit(known, call)
             return call.take_value()
@@ -157,8 +165,12 @@ class KeptCalls:
 
         return CellCache(self._options, self._notebook)
 
-    def _watched(self, called: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> KeptCall:
-        return self._cache.call(called, args, kwargs, self._running[-1] if self._running else None)
+    def _watched(self, known: _Function, called: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> KeptCall:
+        call = self._cache.call(called, args, kwargs, self._running[-1] if self._running else None)
+        if not (self._running or known.may_be_repeated or self._is_in_loop()):
+            call.share_inner_calls()
+        known.may_be_repeated = True
+        return call
 
     def _note_hit(self, known: _Function, call: KeptCall) -> None:
         self.hits += 1
@@ -182,13 +194,15 @@ class KeptCalls:
         return is_kept
 
     def _say_once(self, name: str, text: str) -> None:
+        """Say something about a function, or without a name about the store."""
         if name in self._said:
             return
         self._said.add(name)
         self.is_explained = True
-        if sys.stdout is not None:
-            sys.stdout.flush()  # A kernel sends its two streams separately.
-        terminal.say(f"{text}.", sys.stderr)
+        if name:
+            terminal.advise(f"{text}.")
+        else:
+            terminal.say(f"{text}.", sys.stderr)
 
     def note_loop_on_nodes(self, *, has_effects: bool) -> None:
         """Note that nodes have run iterations. The calls around their loop have not seen the files of these."""
@@ -217,15 +231,15 @@ class KeptCalls:
                 terminal.advise(f"{text}.")
 
 
-def function_in(called: Any) -> FunctionType | None:
+def _function_in(called: Any) -> FunctionType | None:
     """Return the function in Python that a value calls, below its decorators. None: there is none."""
     kind: Any = type(called)
     if kind is FunctionType:
-        return function_in(called.__dict__["__wrapped__"]) if _is_decorated_by_library(called) else called
+        return _function_in(called.__dict__["__wrapped__"]) if _is_decorated_by_library(called) else called
     if kind is MethodType:
-        return function_in(called.__func__)
+        return _function_in(called.__func__)
     if kind is partial:
-        return function_in(called.func)
+        return _function_in(called.func)
     owner, name = (called, "__init__") if kind is type else (kind, "__call__")
     for base in owner.__mro__:
         if name in base.__dict__:

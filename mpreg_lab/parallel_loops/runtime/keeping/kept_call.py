@@ -153,11 +153,18 @@ class KeptCall:
         except Exception as error:  # noqa: BLE001  # It runs code of the values' classes.
             self.problem = f"its inputs cannot be read: {error!r:.200}"
         # A hit skips the calls inside it, so later ones must not continue with the numbers of their draws.
-        self._scope: str = "" if outer is None else outer._cache_key or outer._scope
+        self._inner_scope: str = "" if outer is None else outer._inner_scope
         if self._key is not None:
-            key = combined(self._scope, self._key.key).hex()
-            self._cache_key = key_of_draw(key, cache.draws[key])
+            key = combined(self._inner_scope, self._key.key).hex()
+            self._inner_scope = self._cache_key = key_of_draw(key, cache.draws[key])
             cache.draws[key] += 1
+
+    def share_inner_calls(self) -> None:
+        """Let the calls inside it be hits even if its own inputs differ, as the number of epochs does.
+
+        This is only for a call outside of loops. In a loop, two calls could get the same draw in that way.
+        """
+        self._inner_scope = self._function.__qualname__
 
     def _first_key(self) -> PresentKey:
         cache, function = self._cache, self._function
