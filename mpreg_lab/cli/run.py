@@ -9,20 +9,26 @@ import signal
 import sys
 import threading
 import time
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager, nullcontext, redirect_stdout, suppress
+import traceback
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, redirect_stdout, suppress
+from pathlib import Path
 from types import ModuleType
-from typing import Literal, NoReturn
+from typing import TYPE_CHECKING, Literal, NoReturn
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.workflows.export import with_needs_first
 from mpreg_lab.cells.workflows.notation import format_error
+from mpreg_lab.client.cache.cache_check import CacheCheck
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import use_default_store
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.engine.settings.assignments import AssignmentError, assignments, value_of
-from mpreg_lab.errors import NotationError
+from mpreg_lab.engine.tracking.ledger import NETWORK
+from mpreg_lab.errors import MpregError, NotationError, require
 from mpreg_lab.examples import offer
 from mpreg_lab.jobs.workflow_job import recorded
 from mpreg_lab.protocol.mpreg import plain
@@ -30,6 +36,7 @@ from mpreg_lab.stages.parsing import names_needed_by, parse_workflow
 from mpreg_lab.support import files
 from mpreg_lab.support.user_warnings import UserLine, started_at
 from mpreg_lab.system import console
+from mpreg_lab.system.interrupts import interrupt_main_thread
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.log import RunLog
 from mpreg_lab.view.reports.state import headline, took
@@ -37,15 +44,21 @@ from mpreg_lab.view.reports.text import closing_text, progress_text, run_text
 from mpreg_lab.workflow.cache_options import every_step, with_cache
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.notices import NoticeKind
 
+from .cell_job import CellJob, has_loops
 from .functions import Offered, load_offered, loading
 from .usage import ExitCode, Terminated, UsageError, checked_target, complain, discard_output, tls_of, token_of
+
+if TYPE_CHECKING:
+    from mpreg_lab.notebook.in_order.cell_run import CellRun
 
 _Target = Client | DaskCluster | LocalCluster
 
 _CANCEL_S = 30.0
 """How long an interrupted job waits for the end of its run, so that its report is complete."""
+_LOG_S = 0.5
 _CONFLICTS = (
     ("functions", "connect", "that cluster has its own functions"),
     *((flag, "connect", "that cluster is already set up") for flag in ("processes", "dask", "store")),
@@ -78,24 +91,108 @@ def _run(options: argparse.Namespace, answers: list[object]) -> int:
     for note in dict.fromkeys(assignments.notes):
         complain(note)
     with _as_program(offered) as variables, _terminating_like_ctrl_c():
-        workflow = _parsed(text, options.file, variables, settings)
+        with _as_usage_errors(options.file):
+            _set_variables(text, options.file, variables, settings)
+            is_cell = has_loops(ordered := with_needs_first(text, variables), variables)
+        if is_cell:
+            with _target(options, offered) as target:
+                return _run_cell(ordered, path, variables, target, options, answers)
+        workflow = _parsed(text, options.file, variables)
         workflow = with_cache(workflow) if options.cache else workflow
         with _target(options, offered) as target:
             if options.check or any(step.cache for step in every_step(workflow)):
                 use_default_store(target.submitter)
-            if offered is not None and not isinstance(target, Client):
-                offer(target, offered.functions)
             if options.dry_run:
-                terminal.say(repr(target.outdated(workflow)))
-                return ExitCode.SUCCESS
+                return _say_finding(target.outdated(workflow))
             if options.check:
-                check = target.check_cache(workflow, timeout=options.timeout)
-                terminal.say(repr(check))
-                return ExitCode.FAILURE if check.different else ExitCode.SUCCESS if check.same else ExitCode.PARTIAL
+                return _say_finding(target.check_cache(workflow, timeout=options.timeout))
             run = target.submit(workflow, timeout=options.timeout)
             run.cell = text, {}
-            with recorded(run, path, tuple(settings), options.on_start) if options.on_start else nullcontext():
-                return _follow(run, options, answers)
+            with _if_detached(lambda: run.record.copy(), run.cancel, path, options):
+                code = _follow(run, options, answers)
+            _say_lost_replies(run.record, target)
+            return code
+
+
+def _run_cell(
+    text: str,
+    path: Path,
+    variables: dict[str, object],
+    target: _Target,
+    options: argparse.Namespace,
+    answers: list[object],
+) -> int:
+    """Like the rest of `_run`, for a file with loops. The cell waits and prints by itself."""
+    if sys.version_info < (3, 15):  # It has no lazy imports.
+        require("notebook", "IPython", what="a loop in a job")
+    flags = {name: vars(options)[name] for name in ("cache", "dry_run", "check", "timeout")}
+    job = CellJob(text, options.file, variables, target, **flags)
+    if options.dry_run or options.check:
+        with _as_usage_errors(options.file):
+            found = job.execute()
+        return _say_finding(found)
+    code = ExitCode.SUCCESS
+    try:
+        with (
+            _interruptible() if options.timeout or options.on_start else nullcontext(),
+            _if_detached(job.record, interrupt_main_thread, path, options),
+            nullcontext() if options.json else _logging(job, options.file),
+        ):
+            job.execute()
+    except (Exception, SystemExit) as error:  # noqa: BLE001  # the code of the user can raise anything
+        code = _explain(error, job.run, options)
+    finally:
+        if (run := job.run) is not None and options.report is not None and not _report(run, options.report):
+            code = ExitCode.FAILURE
+        if run is not None:
+            _say_lost_replies(run.record, target)
+    if run is None or code is ExitCode.FAILURE:
+        return code
+    if options.json:
+        _say_failures(run.record)
+        answers.append(plain(run.results))
+    return ExitCode.PARTIAL if run.partial else code
+
+
+def _if_detached(
+    state: Callable[[], RunRecord | None], cancel: Callable[[], object], path: Path, options: argparse.Namespace
+) -> AbstractContextManager[None]:
+    if not options.on_start:
+        return nullcontext()
+    return recorded(state, cancel, path, tuple(dict(options.set or ())), options.on_start)
+
+
+@contextmanager
+def _interruptible() -> Iterator[None]:
+    """Let SIGINT stop a line that runs in order. A shell makes the programs that it starts with `&` ignore it."""
+    with ExitStack() as undo:
+        if threading.current_thread() is threading.main_thread() and signal.getsignal(signal.SIGINT) == signal.SIG_IGN:
+            undo.callback(signal.signal, signal.SIGINT, signal.signal(signal.SIGINT, signal.default_int_handler))
+        yield
+
+
+def _explain(error: BaseException, run: Run | CellRun | None, options: argparse.Namespace) -> ExitCode:
+    """Report the exception of a cell, unless the log has it. Raise those that are not of the user's code."""
+    if run is not None and any(step.fallback is None for step in run.record.failed):
+        if options.json:
+            _say_failures(run.record)
+    elif isinstance(error, NotationError):
+        if run is None:
+            raise UsageError(f"{options.file}: {format_error(error)}") from error
+        complain(f"{options.file}: {format_error(error)}")
+    elif isinstance(error, MpregError):
+        raise error
+    else:
+        complain("".join(traceback.format_exception_only(error)).strip())
+    return ExitCode.FAILURE
+
+
+def _say_finding(found: object) -> ExitCode:
+    """Print the result of `--dry-run` or `--check`, and return the exit code."""
+    terminal.say(repr(found))
+    if not isinstance(found, CacheCheck):
+        return ExitCode.SUCCESS
+    return ExitCode.FAILURE if found.different else ExitCode.SUCCESS if found.same else ExitCode.PARTIAL
 
 
 def _check_options(options: argparse.Namespace) -> None:
@@ -158,28 +255,46 @@ def _terminating_like_ctrl_c() -> Iterator[None]:
             signal.signal(signal.SIGTERM, signal.SIG_DFL)
 
 
-def _parsed(text: str, file: str, variables: dict[str, object], settings: Mapping[str, str]) -> Workflow:
-    """Return the workflow. Settings that the module has not taken are added to the variables."""
-    if text.lstrip().startswith("%%"):
-        raise UsageError(f"{file}: remove the line of the magic, and pass options such as --cache to this command")
+@contextmanager
+def _as_usage_errors(file: str) -> Iterator[None]:
     try:
-        for name in [name for name in settings if name not in variables]:
-            if name not in (used := names_needed_by(text, variables)):
-                known = sorted({*used, *(other for other in variables if not other.startswith("_"))})
-                hint = f". {did_you_mean(name, known, 'Variables: ')}" if known else ""
-                raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")
-            variables[name] = value_of(name, settings[name])
-        workflow = parse_workflow(text, variables).workflow
+        yield
     except AssignmentError as error:
         raise UsageError(str(error)) from error
     except NotationError as error:
         raise UsageError(f"{file}: {format_error(error)}") from error
+
+
+def _set_variables(text: str, file: str, variables: dict[str, object], settings: Mapping[str, str]) -> None:
+    """Add the settings that the module has not taken to the variables."""
+    if text.lstrip().startswith("%%"):
+        raise UsageError(f"{file}: remove the line of the magic, and pass options such as --cache to this command")
+    for name in [name for name in settings if name not in variables]:
+        if name not in (used := names_needed_by(text, variables)):
+            known = sorted({*used, *(other for other in variables if not other.startswith("_"))})
+            hint = f". {did_you_mean(name, known, 'Variables: ')}" if known else ""
+            raise UsageError(f"--set {name}: neither the workflow nor its module has such a variable{hint}")
+        variables[name] = value_of(name, settings[name])
+
+
+def _parsed(text: str, file: str, variables: dict[str, object]) -> Workflow:
+    with _as_usage_errors(file):
+        workflow = parse_workflow(text, variables).workflow
     if workflow.watch is not None and workflow.watch.review is not None:
         workflow.watch.review.is_displayed = True  # A filter for warnings must not change the exit code.
     return workflow
 
 
-def _target(options: argparse.Namespace, offered: Offered | None) -> _Target:
+@contextmanager
+def _target(options: argparse.Namespace, offered: Offered | None) -> Iterator[_Target]:
+    """Start the cluster, and give it the functions of the module."""
+    with _cluster(options, offered) as target:
+        if offered is not None and not isinstance(target, Client):
+            offer(target, offered.functions)
+        yield target
+
+
+def _cluster(options: argparse.Namespace, offered: Offered | None) -> _Target:
     if options.connect:
         return Client(options.connect, token=token_of(options), tls=tls_of(options))
     if options.dask is not None:
@@ -221,6 +336,13 @@ def _follow(run: Run, options: argparse.Namespace, answers: list[object]) -> int
     return code if is_reported else ExitCode.FAILURE
 
 
+def _say_lost_replies(record: RunRecord, target: _Target) -> None:
+    """Users who cache requests do not expect that the next job pays for them again."""
+    if target.runs._default is not None and any(NETWORK in note.untracked for note in record.table.cache.values()):
+        with suppress(OSError):  # The reader of the log has gone.
+            complain("the next job can reuse a reply from the network only with --store FOLDER, or with cache(ttl=...)")
+
+
 def _say_notices(run: Run, *, has_output: bool) -> None:
     """Write the notices to standard error, except those that the parser or the output of the steps has shown."""
     notices = run._take_notices() if has_output else [each for each in run.notices if each.kind != NoticeKind.CODE]
@@ -246,27 +368,64 @@ def show(run: Run) -> int:
 
 
 def _log(run: Run, file: str) -> int:
-    log, began_s = RunLog(), time.monotonic()
-
-    def write(lines: Iterable[str]) -> None:
-        now = time.strftime("%Y-%m-%d %H:%M:%S")
-        _write("".join(f"{now} {text}\n" for text in lines))
-
-    write([f"started {'standard input' if file == '-' else line(file, 500)}"])
+    log = _Log(file, with_output=True)
     try:
-        while not run.join(0.5):
-            write(log.news(run.record.copy(), time.monotonic() - began_s))
+        while not run.join(_LOG_S):
+            log.write_news(run)
     except KeyboardInterrupt:
         run.cancel()
         run.join(_CANCEL_S)
         raise
     finally:
-        record = run.record.copy()
-        write(log.news(record, time.monotonic() - began_s))
-        if closing := closing_text(record, run.shown_results()):
-            _write(f"\n{closing}\n\n")
-        write([f"ended after {took(record)}, {headline(record)}" if run.done else f"ended, {headline(record)}"])
+        log.end(run)
     return _exit_code(run)
+
+
+@contextmanager
+def _logging(job: CellJob, file: str) -> Iterator[None]:
+    """Write the log of a cell that runs in this context."""
+    log, has_ended = _Log(file, with_output=False), threading.Event()
+
+    def follow() -> None:
+        while not has_ended.wait(_LOG_S):
+            if isinstance(run := job.run, Run) and not run.done:
+                log.write_news(run)
+
+    thread = threading.Thread(target=follow, name="mpreg-log", daemon=True)
+    thread.start()
+    try:
+        yield
+    finally:
+        has_ended.set()
+        thread.join()
+        if (run := job.run) is not None:
+            run.join(_CANCEL_S)
+            log.end(run)
+
+
+class _Log:
+    """The dated lines of a job. A later run can take the place of the first, if the job continues in another way."""
+
+    def __init__(self, file: str, *, with_output: bool) -> None:
+        self._logs: dict[Run | CellRun, RunLog] = defaultdict(lambda: RunLog(with_output=with_output))
+        self._began_s = time.monotonic()
+        self._write([f"started {'standard input' if file == '-' else line(file, 500)}"])
+
+    def write_news(self, run: Run | CellRun) -> RunRecord:
+        """Write what has happened since the last time. Return the state that this describes."""
+        record = run.record.copy() if isinstance(run, Run) else run.record
+        self._write(self._logs[run].news(record, time.monotonic() - self._began_s))
+        return record
+
+    def end(self, run: Run | CellRun) -> None:
+        record = self.write_news(run)
+        if closing := closing_text(record, run.shown_results() or run.results):
+            _write(f"\n{closing}\n\n")
+        self._write([f"ended after {took(record)}, {headline(record)}" if run.done else f"ended, {headline(record)}"])
+
+    def _write(self, lines: Iterable[str]) -> None:
+        now = time.strftime("%Y-%m-%d %H:%M:%S")
+        _write("".join(f"{now} {text}\n" for text in lines))
 
 
 def _write(text: str) -> None:
@@ -281,12 +440,16 @@ def _write(text: str) -> None:
 
 def _answer(run: Run, answers: list[object]) -> int:
     code = _exit_code(run)
-    for step in run.record.failed:
-        assert step.failure is not None
-        complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
+    _say_failures(run.record)
     if code is not ExitCode.FAILURE:
         answers.append(plain(run.results))
     return code
+
+
+def _say_failures(record: RunRecord) -> None:
+    for step in record.failed:
+        assert step.failure is not None
+        complain(f"step {step.name!r}: {step.failure.type_name}: {step.failure.message}")
 
 
 def _exit_code(run: Run) -> ExitCode:
@@ -299,7 +462,7 @@ def _exit_code(run: Run) -> ExitCode:
     return ExitCode.FAILURE
 
 
-def _report(run: Run, path: os.PathLike[str]) -> bool:
+def _report(run: Run | CellRun, path: os.PathLike[str]) -> bool:
     run.join(_CANCEL_S)
     try:
         (run.to_json if os.fspath(path).lower().endswith(".json") else run.to_html)(path)

@@ -6,39 +6,48 @@ import threading
 from collections.abc import Callable, Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from mpreg_lab.system import permissions
 from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.reports.state import headline
-from mpreg_lab.workflow.record import RunStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus
 
 from .graphs import graph_of
 from .records import Job, OwnRecord, Status
-
-if TYPE_CHECKING:
-    from mpreg_lab.client.runs.run import Run
 
 _EVERY_S = 1.0
 
 
 @contextmanager
-def recorded(run: Run, file: Path, parameters: tuple[str, ...], on_start: Callable[[Job], None]) -> Iterator[None]:
-    """Keep the record of a run while the caller waits for it, and cancel the run on request."""
+def recorded(
+    state: Callable[[], RunRecord | None],
+    cancel: Callable[[], object],
+    file: Path,
+    parameters: tuple[str, ...],
+    on_start: Callable[[Job], None],
+) -> Iterator[None]:
+    """Keep the record of a run while the caller waits for it, and cancel the run on request.
+
+    Args:
+        state: Returns a record that does not change. None: no line has begun.
+    """
     ended = threading.Event()
 
     def update(**changes: object) -> None:
-        record = run.record.copy()
-        with suppress(OSError):  # The log says so if the disk is full.
-            if (graph := graph_of(record)) is not None:
-                own.write_graph(graph)
+        if (record := state()) is not None:
+            changes["progress"] = line(headline(record), 500)
+            with suppress(OSError):  # The log says so if the disk is full.
+                if (graph := graph_of(record)) is not None:
+                    own.write_graph(graph)
         with suppress(OSError):
-            own.update(**{"progress": line(headline(record), 500)} | changes)
+            own.update(**changes)
 
     def follow() -> None:
+        is_cancelled = False
         while not ended.wait(_EVERY_S):
-            if own.is_cancel_requested:
-                run.cancel()
+            if own.is_cancel_requested and not is_cancelled:
+                is_cancelled = True
+                cancel()
             update()
 
     with closing(OwnRecord(file, None, parameters)) as own:
@@ -56,7 +65,7 @@ def recorded(run: Run, file: Path, parameters: tuple[str, ...], on_start: Callab
         finally:
             ended.set()
             thread.join()
-            if run.status is RunStatus.DONE:
-                update(status=Status.PARTIAL if run.partial else Status.DONE)
+            if (last := state()) is not None and last.status is RunStatus.DONE:
+                update(status=Status.PARTIAL if last.partial else Status.DONE)
             else:
                 update(status=Status.CANCELLED if is_interrupted or own.is_cancel_requested else Status.FAILED)

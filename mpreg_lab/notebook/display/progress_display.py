@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["IPython.display"]  # A job runs cells without IPython.
+
 import contextvars
 import threading
 import time

@@ -5,6 +5,8 @@ The progress line of a loop needs this module too, so what only workflow cells n
 
 from __future__ import annotations
 
+__lazy_modules__ = ["IPython.core.getipython", "IPython.display"]  # A job runs cells without IPython.
+
 import asyncio
 import contextlib
 import contextvars

@@ -10,13 +10,13 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab.cells.reading.scopes import assigned_names
 from mpreg_lab.notebook.parallel.magic import dedented
-from mpreg_lab.notebook.parallel.statements import read_statements
+from mpreg_lab.notebook.parallel.statements import read_statements, with_first_line
 from mpreg_lab.view.summaries.statements import Statement
 
 if TYPE_CHECKING:
     from IPython.core.interactiveshell import InteractiveShell
 
-_MAGIC = "# %%mpreg_workflow\n"
+_MAGIC = "# %%mpreg_workflow"
 """The first line in tracebacks. It is a comment, because they parse the cell."""
 
 
@@ -89,20 +89,24 @@ class CellText(NamedTuple):
 
 def read_text(shell: InteractiveShell, text: str) -> CellText:
     """Read a cell that has an empty line in place of its magic. Raises SyntaxError if IPython cannot run it."""
-    typed = _MAGIC + "".join(dedented(text.splitlines(keepends=True)[1:]))
+    typed = with_first_line("".join(dedented(text.splitlines(keepends=True))), _MAGIC)
     source: str = shell.transform_cell(typed)  # type: ignore[no-untyped-call]  # IPython has no hints here
     file = shell.compile.cache(source, _number_of_cell(shell), raw_code=typed)
     tree = shell.transform_ast(shell.compile.ast_parse(source, filename=file))  # type: ignore[no-untyped-call]
-    statements = read_statements(tree.body, f"pass\n{source.removeprefix(_MAGIC)}", shell.user_ns)
+    statements = read_statements(tree.body, with_first_line(source.removeprefix(_MAGIC), "pass"), shell.user_ns)
     return CellText(text, file, tree.body, statements, shell.ast_node_interactivity)
 
 
 def text_of(shell: InteractiveShell, text: str, nodes: Sequence[ast.stmt]) -> CellText:
     """Return the text of a cell with given statements. Only its translation can tell options from operators."""
-    typed = _MAGIC + text[1:]
+    typed = with_first_line(text, _MAGIC)
     file = shell.compile.cache(typed, _number_of_cell(shell), raw_code=typed)
     return CellText(
-        text, file, nodes, read_statements(nodes, f"pass{text}", shell.user_ns), shell.ast_node_interactivity
+        text,
+        file,
+        nodes,
+        read_statements(nodes, with_first_line(text, "pass"), shell.user_ns),
+        shell.ast_node_interactivity,
     )
 
 

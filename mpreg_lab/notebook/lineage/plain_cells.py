@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+__lazy_modules__ = ["IPython.core.inputtransformer2"]  # A job runs cells without IPython.
+
 import ast
 import builtins
 import re

@@ -10,6 +10,8 @@ A name too many costs a wait. A name too few gives a NameError, because a pendin
 
 from __future__ import annotations
 
+__lazy_modules__ = ["IPython.core.inputtransformer2"]  # A job runs cells without IPython.
+
 import ast
 import gc
 import re

@@ -523,6 +523,8 @@ def _rerun(
             "This repeats the iterations that ran on nodes, with their original functions, and assigns no variable. "
             "To use edited code, run the %%mpreg_parallel cell again."
         )
+        if old.record.loop.status != "running":
+            old.join(_EXIT_S)  # A cell does not wait for the nodes to confirm the end of its loop.
         if old.record.loop.status != "done":
             notebook.say(
                 "The loop did not finish, so this rerun leaves out any iterations that were never sent to a node. "

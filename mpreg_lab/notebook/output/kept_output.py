@@ -9,6 +9,8 @@ The kernel is only patched during a cell with a magic, and from the first messag
 
 from __future__ import annotations
 
+__lazy_modules__ = ["IPython.display"]  # A job runs cells without IPython.
+
 import sys
 import threading
 from collections.abc import Callable

@@ -6,6 +6,12 @@ remain, and find the cell by the context of the caller.
 
 from __future__ import annotations
 
+__lazy_modules__ = [
+    "IPython.core.displaypub",
+    "IPython.core.getipython",
+    "IPython.display",
+]  # A job runs cells without IPython.
+
 import secrets
 import sys
 import time

@@ -46,6 +46,11 @@ class _Names(NamedTuple):
     changes: frozenset[str] = frozenset()
 
 
+def with_first_line(text: str, first: str) -> str:
+    """Fill the empty line that stands for the magic of a cell. The file of a job has none."""
+    return first + text if text.startswith("\n") else text
+
+
 def read_statements(nodes: Sequence[ast.stmt], source: str, namespace: Mapping[str, object]) -> list[Statement]:
     """Describe the statements of a cell that is about to run.
 

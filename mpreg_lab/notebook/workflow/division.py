@@ -82,7 +82,7 @@ def _around_options(cell: WorkflowCell) -> CellDivision | None:
 def _without_options(cell: WorkflowCell) -> tuple[ReadCell | None, set[int]]:
     """Read a cell as if no line had options. Also return the lines that have some."""
     written = statements_of(Source(cell.text, cell.variables), cell.variables)
-    probe = cell.part(cell.options, cell.text[1:])
+    probe = cell.part(cell.options, cell.text)
     probe.ignores_options = True
     read = read_quietly(probe)
     lines = {each.node.lineno for each in written if each.options or each.inner_options or each.after}

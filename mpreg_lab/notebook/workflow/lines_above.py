@@ -68,11 +68,16 @@ class LinesAbove:
 
     def _in_notebook(self) -> tuple[Part, dict[int, Sequence[int]]]:
         """Return the lines as steps, and `OtherLines.needs`."""
-        from mpreg_lab.notebook.parallel.statements import read_statements  # It imports the analysis of loops.
+        from mpreg_lab.notebook.parallel.statements import (
+            read_statements,
+            with_first_line,
+        )  # It imports the analysis of loops.
 
         nodes = [each.node for each in statements_of(Source(self._text, self._variables), self._variables)]
         lines = [node.lineno for node in nodes]
-        every = dict(zip(lines, read_statements(nodes, f"pass{self._text}", self._variables), strict=True))
+        every = dict(
+            zip(lines, read_statements(nodes, with_first_line(self._text, "pass"), self._variables), strict=True)
+        )
         needs: dict[int, Sequence[int]] = {
             line: [lines[need] for need in each.needs if lines[need] < line] for line, each in every.items()
         }

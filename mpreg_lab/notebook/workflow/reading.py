@@ -55,6 +55,7 @@ class WorkflowCell:
     Args:
         text: The cell without its first line.
         stays: Why its statements must all run in the notebook. Empty: they need not.
+        has_magic: Whether a line was above the text. The file of a job has none.
 
     Attributes:
         ignores_options, replacements, whole_lines: See `parse`.
@@ -65,11 +66,11 @@ class WorkflowCell:
         held: The output of steps that waits for the lines above them.
     """
 
-    def __init__(self, options: WorkflowOptions, text: str, stays: str = "") -> None:
+    def __init__(self, options: WorkflowOptions, text: str, stays: str = "", *, has_magic: bool = True) -> None:
         self.options = options
         self.variables = options.notebook.names
         # Replace the line of the magic by an empty line, so that errors contain the line numbers of the cell.
-        self.text = "\n" + text
+        self.text = "\n" + text if has_magic else text
         self.identity = self.text, options.assign
         """The text of the whole cell of which it may be a part, and whether that assigns."""
         self.stays = stays
@@ -103,8 +104,8 @@ class WorkflowCell:
         return self.variables is not self.options.notebook.names
 
     def part(self, options: WorkflowOptions, text: str, stays: str = "") -> WorkflowCell:
-        """Return some of its lines as a cell, with the same variables."""
-        part = WorkflowCell(options, text, stays)
+        """Return some of its lines as a cell, with the same variables. They have the numbers that they have here."""
+        part = WorkflowCell(options, text, stays, has_magic=False)
         part.variables = self.variables
         part.identity = self.identity
         part.doubts = self.doubts
@@ -183,7 +184,7 @@ def read_quietly(cell: WorkflowCell) -> ReadCell | None:
 
 def with_all_lines_here(read: ReadCell, reason: str) -> ReadCell:
     """Return a cell again, translated as if all its statements needed the notebook."""
-    cell = read.cell.part(read.cell.options, read.cell.text[1:], reason)
+    cell = read.cell.part(read.cell.options, read.cell.text, reason)
     cell.ignores_options = True
     draft, splitter = _translate(cell, read.earlier, lambda: read.cluster)
     return read._replace(draft=draft, splitter=splitter)

@@ -148,7 +148,7 @@ class CellSteps:
         lines = [line if number in wanted else "" for number, line in enumerate(self._cell.text.split("\n"), 1)]
         if positions[-1] < len(nodes) - 1:
             lines.append("pass")  # Only the last line of the whole cell shows its value.
-        part = self._cell.part(self._options, "\n".join(lines[1:]))
+        part = self._cell.part(self._options, "\n".join(lines))
         part.variables, part.continues, part.replacements = self.variables, self._execution, self._replacements
         part.whole_lines = frozenset() if self._rest is None else self._rest.whole_lines
         with part.without_traceback():

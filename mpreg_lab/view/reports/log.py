@@ -24,9 +24,13 @@ class RunLog:
 
     A step gets a line when it ends, and a fan-out one when all its steps have. Failures, retries and output have
     their own lines.
+
+    Args:
+        with_output: False: the caller shows what the steps print.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, with_output: bool = True) -> None:
+        self._with_output = with_output
         self._open: list[int] = []
         """The rows that had not ended."""
         self._rows = 0
@@ -66,7 +70,7 @@ class RunLog:
         for row in (row for row in rows if table.status[row].ended):
             step = StepRecord(table, row)
             at_s = _ended_s(record, [step])
-            for text in plain(step.printed).splitlines():
+            for text in plain(step.printed).splitlines() if self._with_output else ():
                 yield at_s, f"   {line(step.name)} | {text}"
             if step.status is StepStatus.FAILED and step.failure is not None:
                 where = "" if step.node is None else f" on {line(step.node)}"
