@@ -85,13 +85,15 @@ class CellJob:
     def execute(self) -> Any:
         """Run the cell, and raise its exception. Return the result of a dry run or a check."""
         from mpreg_lab.notebook.workflow.magic import run_cell
+        from mpreg_lab.parallel_loops.runtime.planning import history
 
-        job.current = self._job
+        job.current, history.is_only_execution = self._job, True
         try:
             with noting_doubts(self._cell.doubts):
                 return run_cell(self._cell)
         finally:
-            job.current = None
+            job.current, history.is_only_execution = None, False
+            history.forget_loops()
 
 
 class _Compiler(codeop.Compile):

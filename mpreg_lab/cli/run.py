@@ -419,7 +419,8 @@ class _Log:
 
     def end(self, run: Run | CellRun) -> None:
         record = self.write_news(run)
-        if closing := closing_text(record, run.shown_results() or run.results):
+        results = run.shown_results() if isinstance(run, Run) else run._requested_results()
+        if closing := closing_text(record, results):
             _write(f"\n{closing}\n\n")
         self._write([f"ended after {took(record)}, {headline(record)}" if run.done else f"ended, {headline(record)}"])
 

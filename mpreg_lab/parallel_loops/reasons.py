@@ -38,6 +38,7 @@ class Cause(Enum):
     CLUSTER = auto()
     COSTLY = auto()
     MEMORY = auto()
+    ONLY_EXECUTION = auto()
     OVERWRITES = auto()
     RESULT = auto()
 

@@ -68,6 +68,8 @@ def job(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys) -> Iterator[Job
     monkeypatch.chdir(tmp_path)
     monkeypatch.syspath_prepend(tmp_path)
     monkeypatch.delenv("MPREG_STORE", raising=False)
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    monkeypatch.setenv("PYTHONPATH", str(ROOT))
     (tmp_path / "loop_steps.py").write_text(STEPS)
 
     def run(workflow: str, *words: str) -> tuple[int, str, str]:

@@ -48,12 +48,17 @@ class Remembered:
 
 
 _remembered: dict[object, Remembered] = {}
+is_only_execution = False
+"""Whether the process ends after one execution, as a job does. What a failed loop has shown is then lost."""
+_ON_THREADS = Reason(0, "could not be repeated on threads if its iterations proved dependent", Cause.ONLY_EXECUTION)
 
 
 def remembered(loop: ast.For, variables: Mapping[str, Any], options: CellOptions) -> Remembered:
     """Return the record of a loop, which the caller may add to."""
     key = ast.dump(loop), own_code({name.id for name in free_names(loop)}, variables), options
     found = _remembered[key] = _remembered.pop(key, Remembered())
+    if is_only_execution and found.reason is None and options.runs_here(dict(variables)):
+        found.reason = _ON_THREADS  # Otherwise, such a job would fail each time.
     for oldest in list(_remembered)[:-_MOST_REMEMBERED]:
         del _remembered[oldest]
     return found

@@ -15,6 +15,7 @@ from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FILES, GENERATORS
 from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
+from mpreg_lab.parallel_loops.runtime.planning import history
 from mpreg_lab.support import remarks
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name
 
@@ -27,6 +28,7 @@ _REMEDIES = {
     Cause.ITEM: "Compute a new value instead, and store it in the last line of the loop",
     Cause.CHECK: "If the iterations are independent, add --independent",
     Cause.COSTLY: "If the loop does not change it, load it in a function with @mpreg_lab.per_node",
+    Cause.ONLY_EXECUTION: "Add --processes",
     Cause.RESULT: "Convert the result to plain data, such as a string or a list",
     Cause.FILES: "Give each iteration its own files",
 }
@@ -102,12 +104,14 @@ def say_repeated(line: int, reason: Reason, options: CellOptions, item: str, *, 
 
 def not_repeated(line: int, reason: Reason, why: str, options: CellOptions) -> RunError:
     """Return the error of a loop whose results would not be Python's, and cannot be computed again."""
-    remedy = _remedy_at(line, reason, options)
+    remedy, is_job = _remedy_at(line, reason, options), history.is_only_execution
     sentences = (
         f"line {line}: the loop was stopped, because {cause_of(line, reason)}",
         f"Nothing was repeated, because {why}",
-        "Run the cell again, and the loop runs in order",
-        f"To keep it parallel: {remedy[0].lower()}{remedy[1:]}" if remedy else "",
+        "Run the job on threads, and the loop runs in order"
+        if is_job
+        else "Run the cell again, and the loop runs in order",
+        f"To keep it parallel: {remedy[0].lower()}{remedy[1:]}" if remedy and not is_job else "",
     )
     return RunError(". ".join(filter(None, sentences)))
 
