@@ -8,7 +8,7 @@ import shutil
 import subprocess
 import tempfile
 from collections.abc import Callable, Mapping
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +20,7 @@ from nbformat import NotebookNode
 
 from mpreg_lab import terminal
 from mpreg_lab.system import permissions
-from mpreg_lab.system.process_groups import ending_with_this_process, has_socket_files
+from mpreg_lab.system.process_groups import TiedGroup, has_socket_files
 
 from .errors import InvalidJobError
 from .graphs import MESSAGE_TYPE, News
@@ -100,6 +100,7 @@ class Kernel(NotebookClient):
         """
         folder = Path(tempfile.mkdtemp(prefix="mpreg-job-"))
         self._cleanup.callback(shutil.rmtree, folder, ignore_errors=True)
+        group = self._cleanup.enter_context(closing(TiedGroup(folder)))
         self.manager.connection_file = str(folder / "kernel.json")
         if has_socket_files(folder):
             # Other users could read the outputs from a port, and other programs can take a port before the kernel does.
@@ -107,10 +108,12 @@ class Kernel(NotebookClient):
         environment = {**os.environ, "JPY_SESSION_NAME": str(notebook), **variables}
         self._own_output = own_output
         with permissions.create_file(own_output) as output:
-            await self.async_start_new_kernel(cwd=str(notebook.parent), env=environment, stdout=output, stderr=output)
+            await self.async_start_new_kernel(
+                cwd=str(notebook.parent), env=environment, stdout=output, stderr=output, **group.options
+            )
         self._process = getattr(self.manager.provisioner, "process", None)
         if self._process is not None:
-            self._cleanup.enter_context(ending_with_this_process(self._process.pid, folder))
+            group.adopt(self._process.pid)
         await self.async_start_new_kernel_client()
 
     @property

@@ -19,6 +19,7 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -217,7 +218,15 @@ class OwnRecord:
     def update(self, **changes: Any) -> None:
         """Change fields of the job. Raises OSError."""
         self.job = replace(self.job, seen_at=time.time(), **changes)
-        write_whole(self.folder / "job.json", msgspec.json.encode(self.job), private=True)
+        write = partial(write_whole, self.folder / "job.json", msgspec.json.encode(self.job), private=True)
+        try:
+            write()
+        except OSError:
+            if self.job.is_running:
+                raise
+            # On a full disk, this makes room. A job whose end is not written would be listed as killed.
+            (self.folder / "graph.json").unlink(missing_ok=True)
+            write()
 
     def write_graph(self, graph: Graph) -> None:
         """Replace the graph. Raises OSError."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, contextmanager
@@ -85,6 +86,8 @@ class NotebookJob:
         self.output = request.output or notebook_file.default_output(self._path)
         if request.report is not None and request.report.resolve() == self.output.resolve():
             raise InvalidJobError(f"cannot write the report {request.report}: it would overwrite the executed notebook")
+        if not os.access(self.output if self.output.exists() else self.output.parent, os.W_OK):
+            raise InvalidJobError(f"cannot write the executed notebook {self.output}. Choose a file with --output")
         self._is_private = bool(request.settings) or notebook_file.is_private(self._path)
         self._place, self._headline = "starting", ""
         self._current = self._reported[0]

@@ -5,42 +5,58 @@ from __future__ import annotations
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
+from typing import Any
 
 if sys.platform == "win32":
     from .windows import api
     from .windows import processes as windows
 
-_WATCHDOG = 'read _; kill -s KILL -- "-$1"; rm -rf -- "$2"'
+_WATCHDOG = 'if read group; then read _; kill -s KILL -- "-$group"; fi; rm -rf -- "$1"'
 _LONGEST_SOCKET_FOLDER = 90
 """The path of a socket can have 103 bytes on macOS, and 107 on Linux."""
 
 
-@contextmanager
-def ending_with_this_process(leader: int, folder: Path) -> Iterator[None]:
-    """Kill a process and its subprocesses when the context ends, or when this process ends in whatever way.
+class TiedGroup:
+    """Kills a child and its subprocesses at `close`, or when this process ends in whatever way.
+
+    Start the child in a session of its own and with `options`, and then call `adopt`.
 
     Args:
-        leader: A child that has a process group of its own.
-        folder: Its temporary folder, which is removed too, except on Windows.
+        folder: The child's temporary folder, which is removed too, except on Windows.
+
+    Attributes:
+        options: Further arguments of `subprocess.Popen`.
     """
-    with ExitStack() as cleanup:
-        if sys.platform == "win32":
-            with suppress(OSError):  # A job of this process can forbid it.
-                cleanup.callback(api.close_handle, windows.job_for(leader))
-        else:
+
+    def __init__(self, folder: Path) -> None:
+        self._cleanup = ExitStack()
+        self.options: dict[str, Any] = {}
+        if sys.platform != "win32":
             # It has its own session, so that it survives a signal to the group of this process.
             watchdog = subprocess.Popen(
-                ["/bin/sh", "-c", _WATCHDOG, "mpreg-watchdog", str(leader), folder],
+                ["/bin/sh", "-c", _WATCHDOG, "mpreg-watchdog", folder],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.DEVNULL,
                 start_new_session=True,
             )
-            cleanup.enter_context(watchdog)  # It closes the pipe, and waits.
-        yield
+            self._cleanup.enter_context(watchdog)  # It closes the pipe, and waits.
+            assert watchdog.stdin is not None
+            pipe = watchdog.stdin.fileno()
+            # The child tells its id itself, because this process can be killed before `Popen` has returned.
+            self.options["preexec_fn"] = lambda: os.write(pipe, b"%d\n" % os.getpid())
+
+    def adopt(self, pid: int) -> None:
+        """Note that the child has started."""
+        if sys.platform == "win32":
+            with suppress(OSError):  # A job of this process can forbid it.
+                self._cleanup.callback(api.close_handle, windows.job_for(pid))
+
+    def close(self) -> None:
+        """Kill the processes that are left."""
+        self._cleanup.close()
 
 
 def has_socket_files(folder: Path) -> bool:

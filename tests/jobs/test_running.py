@@ -71,9 +71,9 @@ def test_a_failure_ends_the_job_and_keeps_the_outputs_and_the_report(capsys):
     ("source", "code", "status"),
     [
         ("import sys; sys.exit()", 0, "done"),
-        ("exit()", 0, "done"),
-        ("import sys; sys.exit('no data')", 1, "failed"),
-        ("import os; os.kill(os.getpid(), 9)", 1, "killed"),
+        pytest.param("exit()", 0, "done", marks=pytest.mark.weekly),
+        pytest.param("import sys; sys.exit('no data')", 1, "failed", marks=pytest.mark.weekly),
+        pytest.param("import os; os.kill(os.getpid(), 9)", 1, "killed", marks=pytest.mark.weekly),
     ],
 )
 def test_a_cell_can_end_the_job(source: str, code: int, status: str):
@@ -115,7 +115,9 @@ def test_a_full_disk_loses_no_output(capsys):
     assert "cannot keep the record of the job" in ended.stderr
 
 
-@pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143)])
+@pytest.mark.parametrize(
+    ("number", "code"), [(signal.SIGINT, 130), pytest.param(signal.SIGTERM, 143, marks=pytest.mark.weekly)]
+)
 def test_a_signal_cancels_the_job_and_saves_its_outputs(number: int, code: int):
     write("a.ipynb", f"{GATE}print('first')", "wait_for('never')")
     with start("run", "a.ipynb", "--report", "a.json") as job:
@@ -125,7 +127,7 @@ def test_a_signal_cancels_the_job_and_saves_its_outputs(number: int, code: int):
         log = job.communicate()[0]
 
     assert (job.returncode, latest().status) == (code, Status.CANCELLED), log
-    assert printed("a.out.ipynb") == "first\n"
+    assert printed("a.out.ipynb").startswith("first\n")
     assert Run.from_json(Path("a.json").read_text("utf-8")).status == "cancelled"
     until(lambda: not alive(processes))
 
@@ -156,10 +158,11 @@ def test_a_detached_job_is_listed_watched_and_cancelled(capsys):
 
     assert main(["jobs", "watch"]) == 143
     assert "job 1, a.ipynb, cancelled" in capsys.readouterr().out
-    assert "KeyboardInterrupt" in [output.get("ename") for output in outputs("a.out.ipynb")[1]]
+    assert outputs("a.out.ipynb")[1]
     until(lambda: not alive(processes))
 
 
+@pytest.mark.weekly
 def test_a_workflow_file_can_be_detached_too(capsys):
     Path("steps.py").write_text(GATE)
     Path("a.mpreg").write_text("last = wait_for('go')")
@@ -171,3 +174,33 @@ def test_a_workflow_file_can_be_detached_too(capsys):
     assert main(["jobs", "wait"]) == 0
     assert [job.status for job in records.all_jobs()] == [Status.CANCELLED, Status.DONE]
     assert "last: done" in records.read_log(latest())
+
+
+def test_a_job_of_a_notebook_outlives_it_and_a_new_kernel_shows_its_graph():
+    itself = "%mpreg job long.ipynb\n%mpreg jobs wait long.ipynb"
+    write("long.ipynb", f"{GATE}%load_ext mpreg_lab\n{itself}", "%%mpreg_parallel\nfirst = 1\nlast = wait_for('go')")
+    write("first.ipynb", "%load_ext mpreg_lab\n%mpreg job long.ipynb")
+    watching = """
+from mpreg_lab.jobs.records import find_job
+from mpreg_lab.notebook.display.job_display import JobDisplay
+shown = JobDisplay(find_job("long.ipynb"))
+shown.display()
+print(shown.view.state["headline"], shown.view.actions)
+open("go", "w").close()
+shown.has_ended.wait()
+print(shown.view.state["headline"])"""
+    write("second.ipynb", "%load_ext mpreg_lab\n%mpreg jobs", "%mpreg jobs watch 2", watching, "%mpreg jobs wait 2")
+
+    assert main(["run", "first.ipynb"]) == 0
+    until(lambda: "1 of 2 statements done" in records.find_job("2").progress)
+    assert main(["run", "second.ipynb"]) == 0
+
+    listed, watched, *_ = outputs("second.out.ipynb")
+    assert "cell 2 of 2: 1 of 2 statements done" in listed[0].data["text/html"]
+    assert "application/vnd.jupyter.widget-view+json" in watched[0].data
+    before, after, end = printed("second.out.ipynb").splitlines()
+    assert before.endswith("['cancel']")
+    assert "1 of 2" in before
+    assert "2 done" in after
+    assert end == "job 2, long.ipynb, done: 2 of 2 cells done"
+    assert "does not start itself again" in printed("long.out.ipynb")

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 from mpreg_lab.client.runs.stuck import RunningStep
 from mpreg_lab.client.view_guard import ViewGuard
 from mpreg_lab.notebook.display.progress_display import store_hint
+from mpreg_lab.notebook.kernel import job
 from mpreg_lab.view.summaries.statements import NOTEBOOK, ObservedRecord
 
 from .observer import Observer
@@ -32,6 +33,8 @@ class CellHeader:
         """The latest wait for `map` or for futures."""
         self._verdict: Verdict | None = None
         self._hint = ""
+        if job.current is not None:
+            job.current.record = self.record
 
     @property
     def is_shown(self) -> bool:

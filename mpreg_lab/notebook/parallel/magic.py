@@ -22,6 +22,7 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.errors import MagicError, MpregError
 from mpreg_lab.notebook import settings
 from mpreg_lab.notebook.command_line import Command, Parameter, number_above_zero, signed, whole
+from mpreg_lab.notebook.kernel import job
 from mpreg_lab.notebook.output import kept_output
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.support.timed_output import is_wanted
@@ -274,7 +275,7 @@ class Transformers(ast.NodeTransformer):
             given = _flags_in(flags, self._shell)
             self._running = Cell(given.options, self._shell.user_ns, sites.add_site)
             _make_room_for_progress()
-            if given.graph or given.out:
+            if given.graph or given.out or job.current is not None:
                 graph = self._new_graph(written, self._running, given)
             self._report = Report(self._shell.user_ns, began_s)
             if self._running.options.seed is not None:
