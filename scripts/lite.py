@@ -37,6 +37,7 @@ UNSUITABLE = {
     "10_four_real_workflows",
     "12_testing_your_own_workflows",
     "13_speaking_mpreg_from_anywhere",
+    "14_jobs",
 }
 """Tutorials that need processes, sockets or a store, which do not exist in a browser."""
 FIRST = "lab/index.html?path=notebooks/00_five_nodes.ipynb"

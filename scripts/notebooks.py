@@ -127,7 +127,7 @@ def execute(notebook: NotebookNode, folder: Path) -> NotebookNode:
         client.on_cell_execute = set_progress
     with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as caches:  # The saved outputs are of a first run.
         # Progress depends on the clock.
-        client.execute(env=os.environ | {"MPREG_PROGRESS": "off", "MPREG_CACHE_HOME": caches})
+        client.execute(env=os.environ | {"MPREG_PROGRESS": "off", "MPREG_CACHE_HOME": caches, "XDG_STATE_HOME": caches})
     return fresh
 
 
