@@ -195,8 +195,8 @@ def test_a_failed_workflow_shows_the_failure_and_exits_with_1(tmp_path: Path):
     ("words", "message"),
     [
         ([], "the following arguments are required: COMMAND. mpreg-lab --help lists the options"),
-        (["fly"], "argument COMMAND: invalid choice: 'fly' (choose from 'demo', 'run', 'node', 'status', 'lab'). "
-                  "mpreg-lab --help lists the options"),
+        (["fly"], "argument COMMAND: invalid choice: 'fly' (choose from 'demo', 'run', 'jobs', 'node', 'status', "
+                  "'store', 'lab'). mpreg-lab --help lists the options"),
         (["demo", "nothing"], "unknown example 'nothing'. Examples: basic, workflows, distributed, concurrency, "
                             "error-handling, performance, bootstrap, data-pipeline, ml-inference, "
                             "order-processing, monitoring"),
