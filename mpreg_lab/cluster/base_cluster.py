@@ -52,6 +52,7 @@ from .sending.sent_functions import Registration
 from .spec import resource_names
 
 if TYPE_CHECKING:
+    from mpreg_lab.client.calls.submitter import Submitter
     from mpreg_lab.client.loop.apply import PandasEngine
     from mpreg_lab.client.stored_runs.saving import StoredRuns
     from mpreg_lab.node.node import Node
@@ -526,7 +527,7 @@ def _note_fork() -> None:
 after_fork(_note_fork)
 
 
-def use_default_store(submitter: Starter) -> None:
+def use_default_store(submitter: Submitter) -> None:
     """Let the cluster of a submitter keep its cache in the default store, unless it has another or runs elsewhere."""
     if isinstance(cluster := submitter.cluster(), BaseCluster):
         cluster._use_default_store()
