@@ -110,7 +110,9 @@ def _calls_in(node: ast.AST, *, is_repeated: bool) -> Iterator[tuple[ast.Call, b
         return
     if isinstance(node, ast.Call) and not hasattr(builtins, getattr(node.func, "id", "")):
         # Without the calls in its arguments, so that `out.append(f(x))` counts once.
-        arguments = [each if isinstance(each, ast.Name) else at(each, ast.Constant(0)) for each in node.args]
+        arguments: list[ast.expr] = [
+            each if isinstance(each, ast.Name) else at(each, ast.Constant(0)) for each in node.args
+        ]
         keywords = [each for each in node.keywords if isinstance(each.value, ast.Name | ast.Constant)]
         yield at(node, ast.Call(node.func, arguments, keywords)), is_repeated
     parts = list(ast.iter_child_nodes(node))

@@ -85,9 +85,10 @@ class Callees:
         assert self._kept_calls is not None
         return self._kept_calls.around(called)
 
-    def with_kept_calls(self, code: Any) -> Any:
+    def with_kept_calls[T](self, code: T) -> T:
         """Return some statements of the cell whose calls use the cache, if the cell does."""
-        return code if self._kept_calls is None else with_kept_calls(code, self.number)
+        rewritten: T = code if self._kept_calls is None else with_kept_calls(code, self.number)
+        return rewritten
 
     def _with_loops(self, called: Any) -> Any:
         kind: Any = type(called)

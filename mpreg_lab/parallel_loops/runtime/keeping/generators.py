@@ -65,6 +65,11 @@ class GeneratorWatch:
         for each in seed_watch.patches.values():
             each.release(self)
 
+    def may_have_drawn_on_gpu(self) -> bool:
+        """Whether a GPU is in use, and its generator has a seed. Only that of the processor is restored."""
+        cuda = imported("torch.cuda")
+        return cuda is not None and cuda.is_initialized() and "torch" in self._seeded | observed_seeds(["torch"])
+
     def draws(self) -> list[Draw]:
         """Return what the call has done, right after its end."""
         draws = []

@@ -38,7 +38,7 @@ from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, POLARS
-from mpreg_lab.values.comparing.fingerprint import combined
+from mpreg_lab.values.comparing.fingerprint import combined, with_objects
 from mpreg_lab.values.comparing.object_parts import part_at, with_part
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.sharing import links_between
@@ -199,7 +199,7 @@ class KeptCall:
             if not self._is_current(about):
                 self._outputs = {unescaped(each.path) for each in about.files if each.is_output}
                 return False
-            left = _Left(*load_with(rest, ())) if rest else _Left([], [], [])
+            left = _Left(*load_with(bytes(rest), ())) if rest else _Left([], [], [])
             if not generators.are_repeatable(left.draws, self._cache.seeded):
                 return False
             with loading_for(parts.references):
@@ -310,6 +310,8 @@ class KeptCall:
             return why.rpartition(". ")[0]  # Its remedies are options of steps.
         if self._cache.has_polars_seed and POLARS in key.parts.libraries:
             return "it may draw from the global generator of polars, which has a seed"
+        if "torch" in key.parts.libraries and self._generators.may_have_drawn_on_gpu():
+            return "it may draw from the generator of a GPU, which has a seed"
         return traits.untracked
 
     def _store(self, parts: Parts, value: Any, ran_s: float) -> str:
@@ -322,7 +324,10 @@ class KeptCall:
         known = set(map(id, parts.references))
         if any(id(each) not in known for each in made.references):
             return "its result has a function or a class that the call has made"
-        links = links_between(value, self._inputs(parts))
+        inputs = self._inputs(parts)
+        if "torch" in made.libraries | parts.libraries and _has_graph([value, inputs]):
+            return "gradients flow through its inputs or its result, and would not flow through a cached one"
+        links = links_between(value, inputs)
         if links is None:
             return "its result shares memory or objects with an input, and a cached one would not. Return a copy"
         libraries = {name: version_of(name) for name in made.libraries}
@@ -335,3 +340,9 @@ class KeptCall:
         rest = pack_value(left, sys.maxsize)[0] if any(left) else b""
         head, buffers = pack_result(result, parts.references)
         return self._cache.results.put(self._cache_key, (head, (*buffers, rest, about.encoded())))
+
+
+def _has_graph(value: Any) -> bool:
+    """Whether a value has a tensor that was computed from others which require gradients."""
+    _, tensors = with_objects(value, lambda kind: hasattr(kind, "grad_fn"))
+    return any(tensor.grad_fn is not None for tensor in tensors)
