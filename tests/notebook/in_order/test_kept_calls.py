@@ -382,3 +382,16 @@ def test_a_loop_of_brief_calls_and_a_cell_with_always_stay_one_cached_step(kerne
         for _ in range(2):
             kernel.run(f"{MAGICS[1]} {flags} -o run", FORMS[0].replace("epoch", function))
         assert {step.status for step in kernel.cells.names["run"].record.steps.values()} == {"cached"}, function
+
+
+def test_brief_calls_after_a_slow_one_do_not_append_their_rows_again(kernel):
+    kernel.begin("""
+    def f(n):
+        time.sleep(0 if n else 0.01)
+        with open('rows', 'a') as file:
+            file.write(str(n))
+        return n + 1
+    """)
+    for _ in range(2):
+        kernel.run(MAGICS[0], "n = 0\nwhile n < 3:\n    n = f(n)")
+    assert (kernel.log.parent / "rows").read_text() == "012"

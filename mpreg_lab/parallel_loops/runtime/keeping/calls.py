@@ -143,7 +143,7 @@ class KeptCalls:
         if call is None:
             if ran_s >= SLOW_S and not known.problem:
                 known.in_vain, known.in_vain_s = 0, 0.0
-        elif ran_s + call.saved_s >= SLOW_S and self._keep(known, call, value, ran_s, before):
+        elif _is_worth_keeping(known, call, ran_s) and self._keep(known, call, value, ran_s, before):
             known.in_vain, known.in_vain_s = 0, 0.0
             self.kept = kept_before + 1  # The next execution will not reach the calls inside it.
         else:
@@ -229,6 +229,11 @@ class KeptCalls:
                 terminal.say(f"{text}, and the requests were not sent again. {remedy}.", sys.stderr)
             else:
                 terminal.advise(f"{text}.")
+
+
+def _is_worth_keeping(known: _Function, call: KeptCall, ran_s: float) -> bool:
+    """A brief call is kept beside slow ones if it appends. Otherwise, the next execution would repeat some rows."""
+    return ran_s + call.saved_s >= SLOW_S or (bool(known.hits or known.kept) and call.has_appended)
 
 
 def _function_in(called: Any) -> FunctionType | None:

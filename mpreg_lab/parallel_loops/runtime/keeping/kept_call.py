@@ -276,6 +276,11 @@ class KeptCall:
             self._seen.append(Observed((), (), f"its files could not be observed: {error!r:.200}"))
         self._tell_outer()
 
+    @property
+    def has_appended(self) -> bool:
+        """Whether the function has appended to a file, after `end`."""
+        return any(each.appended for each in self._seen)
+
     def keep(self, value: Any, ran_s: float) -> bool:
         """Cache the result of the function. Return False and set `problem` if that is not possible."""
         if self._key is None or self.problem:
