@@ -159,6 +159,15 @@ def test_a_download_only_outlives_its_kernel_with_ttl(url: str, start: str):
     assert replies(*fetched(), *fetched("| cache(ttl=3600)", "b"), *fetched("", "b")) == ["3", "2", "4"]
 
 
+def test_clearing_the_cache_without_a_cluster_drops_the_downloads_that_the_notebook_has_kept(url: str):
+    slow = "import time\ndef fetch_slowly(url):\n    time.sleep(0.15)\n    return fetch(url)"
+    cell = f"%%mpreg_parallel --cache\nprint('got', fetch_slowly('{url}'))"
+
+    out = kernel(slow, cell, cell, "%mpreg clear-cache", cell)
+
+    assert [line[-1] for line in out.splitlines() if line.startswith("got")] == ["1", "1", "2"], out
+
+
 def test_a_named_store_keeps_a_download(url: str):
     cells = "%mpreg start 1 --store runs", f"%%mpreg_workflow --cache\nreply = fetch('{url}')", "print('got', reply)"
 

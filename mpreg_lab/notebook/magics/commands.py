@@ -260,8 +260,7 @@ def _view(notebook: Notebook, cluster: str | None = None) -> object:
 
 @_command("clear-cache", LocalCluster.clear_cache)
 def _clear_cache(notebook: Notebook, cluster: str | None = None) -> None:
-    if not notebook.has_no_cluster(cluster):
-        notebook.cluster(cluster).clear_cache()
+    _clear_memory(notebook, cluster)
     if (store := notebook.store(cluster)) is not None:  # The nodes may not have used it yet.
         store.cache.clear()
     notebook.say("cleared the stored results of all nodes")
@@ -276,10 +275,16 @@ def _store(notebook: Notebook, cluster: str | None = None, *, clear: bool = Fals
     from mpreg_lab.store.default import describe  # It imports SQLite.
 
     if clear:
-        if not notebook.has_no_cluster(cluster):
-            notebook.cluster(cluster).clear_cache()
+        _clear_memory(notebook, cluster)
         store.clear()
     notebook.say(describe(store))
+
+
+def _clear_memory(notebook: Notebook, cluster: str | None) -> None:
+    if not notebook.has_no_cluster(cluster):
+        notebook.cluster(cluster).clear_cache()
+    elif keeping := sys.modules.get("mpreg_lab.parallel_loops.runtime.keeping.results"):
+        keeping.memory.results.clear()  # A cell keeps its own calls without a cluster.
 
 
 # --- nodes --------------------------------------------------------------------------------------------------------
