@@ -18,6 +18,7 @@ def cluster():
 
 
 def call_service(folder, number):
+    until((folder / "sent").exists)  # An item that was never sent is not cancelled.
     if number and not (folder / "failed").exists():
         (folder / "failed").touch()
         raise KeyError("a later item")
@@ -44,15 +45,18 @@ LOOPS = {
 
 @pytest.mark.parametrize("loop", LOOPS)
 def test_later_items_are_cancelled_while_an_earlier_one_runs(tmp_path, loop):
-    def last_is_cancelled():
-        status = cluster.runs[-1].record.table.status if cluster.runs else ()
-        return len(status) >= 30 and status[len(status) - 1] is StepStatus.CANCELLED
+    def statuses():
+        # A future can get a run of its own, also later than the loop.
+        return next((each for run in cluster.runs if len(each := run.record.table.status) >= 30), None)
 
     with LocalCluster(2, slots=1) as cluster, ThreadPoolExecutor(1) as threads:
         ended = threads.submit(LOOPS[loop], cluster, partial(call_service, tmp_path))
         try:
-            until(last_is_cancelled)
+            status = until(statuses)
+            (tmp_path / "sent").touch()
+            until(lambda: status[len(status) - 1] is StepStatus.CANCELLED)
         finally:
+            (tmp_path / "sent").touch()
             (tmp_path / "go").touch()
 
         with pytest.raises(ValueError, match="item 0"):
