@@ -6,7 +6,7 @@ here that loads it on first use.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Any, Protocol
 
 if TYPE_CHECKING:
@@ -74,6 +74,12 @@ class Frontend(Protocol):
 
     def has_shown_load(self, result: Any) -> bool:
         """Return whether the current cell has the view of this result of a load test."""
+
+    def load_work(self, cluster: Any, text: str, names: Mapping[str, object], turns: Any, plan: Any) -> Any:
+        """Return the work of a load test for the text of a cell."""
+
+    def read_faults(self, faults: Any, text: str) -> list[Any]:
+        """Return the faults in a text such as "at 1 kill b", each with its seconds."""
 
     def run_view(self, run: Any) -> object:
         """The widget of the live view of a run."""

@@ -180,7 +180,7 @@ class _Plane:
         levels = [figures for measured in tests for figures in measured.levels]
         all_s = [figures.latencies_s[rank] for figures in levels for rank in ranks]
         near_s = _NEAR * max(filter(math.isfinite, all_s), default=0.0)
-        every = (limit for measured in tests for limit in measured.plan.limits)
+        every = (limit for measured in tests for limit in measured.plan.limits if limit.factor is None)
         limits = {limit.text: limit for limit in every if limit.figure == "latency" and limit.value <= near_s}
         self.bottom = bottom = _HEIGHT_PX - 36
         self.across = across = Scale(map(self._throughput, levels), chart.left, chart.right)

@@ -72,7 +72,7 @@ def _throughput(measured: Measurement) -> str:
     levels = sorted(measured.levels, key=lambda each: each.level.amount)
     best, last = max(each.calls_per_s for each in levels), levels[-1]
     if not best:
-        return "No request was answered."
+        return "No request has succeeded."
     if last.level.rate is not None:
         return _kept_up(measured)
     if levels[0].level == last.level:
@@ -193,7 +193,17 @@ def missed_limits(measured: Measurement) -> list[str]:
 
 def misses(measured: Measurement) -> list[str]:
     """Return a line for each limit that a complete level has missed, with its figure."""
-    return [f"{each.level}: {_value_text(each, limit)} misses {limit.text}" for each, limit in _missed(measured)]
+    return [
+        f"{each.level}: {_value_text(each, limit)} misses {limit.text}{_bound_text(each, limit)}"
+        for each, limit in _missed(measured)
+    ]
+
+
+def _bound_text(figures: LevelFigures, limit: Limit) -> str:
+    if limit.factor is None:
+        return ""
+    bound = limit.value_at(figures.level)
+    return f", which is {latency_text(bound) if limit.figure == 'latency' else per_second(bound)}"
 
 
 def _value_text(figures: LevelFigures, limit: Limit) -> str:

@@ -434,7 +434,10 @@ class LoadTest:
         failure = await self._make(request, from_s + self._plan.timeout_s)
         ended_s = runtime.monotonic() if request.ended_s is None else request.ended_s
         if tally is not None:
-            self._count(tally, number, request, failure, ended_s, ended_s - from_s, max(0.0, request.began_s - due_s))
+            counted_failure = failure or request.replaced_failure()
+            self._count(
+                tally, number, request, counted_failure, ended_s, ended_s - from_s, max(0.0, request.began_s - due_s)
+            )
         elif failure is None:
             self._uncounted += 1
             self._fastest_s = min(self._fastest_s, ended_s - from_s)

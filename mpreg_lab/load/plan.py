@@ -50,6 +50,7 @@ _FIGURE = r"p\d\d?(?:\.\d+)?|max|errors|calls_per_s"
 _LIMIT = re.compile(rf"({_FIGURE}) *([<>]=?) *(\S.*)", re.IGNORECASE)
 _BETWEEN_LIMITS = re.compile(rf"(?:[\s,;]+and)?[\s,;]+(?=(?:{_FIGURE}) *[<>])", re.IGNORECASE)
 _NUMBER = re.compile(r"\d+(\.\d*)?|\.\d+")
+_RELATIVE = re.compile(rf"baseline(?: *([+-]) *({_NUMBER.pattern}) *%)?", re.IGNORECASE)
 _COMPARE: dict[str, Callable[[float, float], bool]] = {
     "<": operator.lt,
     "<=": operator.le,
@@ -79,6 +80,8 @@ class Limit(msgspec.Struct, frozen=True):
         figure: "latency", "errors", "share of errors" or "calls_per_s".
         value: In seconds for a latency, and from 0 to 1 for a share.
         rank: The percentile of a latency. The maximum has 100.
+        factor: The multiple of a baseline's figure that takes the place of `value`. None: the limit is absolute.
+        bounds: These products, by their levels. That of a search has the empty level.
     """
 
     text: str
@@ -86,9 +89,15 @@ class Limit(msgspec.Struct, frozen=True):
     sign: str
     value: float
     rank: float = 0
+    factor: float | None = None
+    bounds: tuple[tuple[Level, float], ...] = ()
 
-    def holds_for(self, measured: float) -> bool:
-        return _COMPARE[self.sign](measured, self.value)
+    def value_at(self, level: Level) -> float:
+        """Return what the figure of a level is compared with."""
+        return next((value for each, value in self.bounds if each in (level, Level())), self.value)
+
+    def holds_for(self, measured: float, level: Level) -> bool:
+        return _COMPARE[self.sign](measured, self.value_at(level))
 
 
 class LoadPlan(msgspec.Struct, frozen=True):
@@ -159,7 +168,7 @@ class LoadPlan(msgspec.Struct, frozen=True):
             callers.append(2 * callers[-1])
         # Limits must be tried on each level.
         budget_s = USUAL_S if self.seconds is None and not self.limits else math.inf
-        return _checked(msgspec.structs.replace(self, levels=tuple(map(Level, callers)), budget_s=budget_s))
+        return checked_plan(msgspec.structs.replace(self, levels=tuple(map(Level, callers)), budget_s=budget_s))
 
 
 def load_plan(
@@ -193,7 +202,7 @@ def load_plan(
         requests=None if requests is None else int(_number("requests", requests, MOST_REQUESTS, is_whole=True)),
         searches=searches,
     )
-    return _checked(plan) if levels else plan
+    return checked_plan(plan) if levels else plan
 
 
 def requests_at(rate: float, seconds: float) -> int:
@@ -213,7 +222,12 @@ def read_limit(text: object) -> Limit:
     if found is not None and (found[1].lower() == "calls_per_s") == found[2].startswith(">"):
         whole, name, sign, value = found[0], found[1].lower(), found[2], found[3]
         number = value.removesuffix("%").strip()
-        if name not in ("errors", "calls_per_s"):
+        if (relative := _RELATIVE.fullmatch(value)) and name != "errors":
+            if (factor := 1 + float(f"{relative[1] or ''}{relative[2] or 0}") / 100) > 0:
+                if name == "calls_per_s":
+                    return Limit(whole, name, sign, 0, factor=factor)
+                return Limit(whole, "latency", sign, 0, 100 if name == "max" else float(name[1:]), factor)
+        elif name not in ("errors", "calls_per_s"):
             if (nanoseconds := nanoseconds_of(value) or 0) > 0:
                 return Limit(whole, "latency", sign, nanoseconds / 1e9, 100 if name == "max" else float(name[1:]))
         elif name == "errors" and value.endswith("%"):
@@ -222,12 +236,13 @@ def read_limit(text: object) -> Limit:
         elif value.isdecimal() or (name == "calls_per_s" and _NUMBER.fullmatch(value)):
             return Limit(whole, name, sign, float(value))
     raise InvalidLoadError(
-        f'{text!r:.60} is not a limit. Write one such as "p95<200ms", "max<2s", "errors<1%", "errors<=0" or '
-        '"calls_per_s>30"'
+        f'{text!r:.60} is not a limit. Write one such as "p95<200ms", "max<2s", "errors<1%", "errors<=0", '
+        '"calls_per_s>30" or "p95<baseline+20%"'
     )
 
 
-def _checked(plan: LoadPlan) -> LoadPlan:
+def checked_plan(plan: LoadPlan) -> LoadPlan:
+    """Return a plan, unless it is too long. Raises InvalidLoadError."""
     if plan.total_s > LONGEST_S:
         raise InvalidLoadError(
             f"the levels would take {plan.total_s:,g} s, but a load test takes at most {LONGEST_S:,} s. "

@@ -50,6 +50,9 @@ Args = Sequence[Any] | Callable[[int], Sequence[Any]]
 Kwargs = Mapping[str, Any] | Callable[[int], Mapping[str, Any]] | None
 Task = Step | Workflow
 
+_BUILDING_S = 5.0
+"""How long workflows are built before the load. The others are built when their requests are due."""
+
 
 class Place(NamedTuple):
     """An argument of a step: its position, or its keyword."""
@@ -59,22 +62,55 @@ class Place(NamedTuple):
 
 
 class Varied(NamedTuple):
-    """A workflow in which some arguments differ between the requests. Each row has a value for each place."""
+    """A workflow in which some arguments differ between the requests.
+
+    Attributes:
+        values_for: Returns a value for each place, given the number of a request. The first has those of the workflow.
+    """
 
     workflow: Workflow
     places: Sequence[Place]
-    rows: Sequence[Sequence[Any]]
+    values_for: Callable[[int], Sequence[Any]]
 
     def put(self, task: Task, number: int) -> Task:
         """Return its task with the values for a request."""
+        if not number:
+            return task
         steps = {step.name: step for step in ((task,) if isinstance(task, Step) else task.steps)}
-        for (name, slot), value in zip(self.places, self.rows[number % len(self.rows)], strict=True):
+        for (name, slot), value in zip(self.places, self.values_for(number), strict=True):
             step = steps[name]  # type: ignore[index]
             if isinstance(slot, int):
                 steps[step.name] = replace(step, args=(*step.args[:slot], value, *step.args[slot + 1 :]))
             else:
                 steps[step.name] = replace(step, kwargs=step.kwargs | {slot: value})
         return steps[task.name] if isinstance(task, Step) else replace(task, steps=tuple(steps.values()))
+
+
+class Rebuilt(NamedTuple):
+    """A workflow that is built for each request.
+
+    Attributes:
+        workflow: That of the first request.
+        period: After so many requests, the same workflows follow again. None: each may be new.
+    """
+
+    workflow: Workflow
+    workflow_for: Callable[[int], Workflow]
+    period: int | None
+
+    def tasks(self, submitter: Starter) -> Callable[[int], Task]:
+        """Return a function that returns the task for the number of a request."""
+
+        def task_for(number: int) -> Task:
+            return _repeatable(submitter, self.workflow_for(number) if number else self.workflow)
+
+        if (period := self.period) is None:
+            return task_for
+        # Building takes milliseconds, which the generator lacks during the load.
+        ready, until_s = [task_for(0)], runtime.monotonic() + _BUILDING_S
+        while len(ready) < period and runtime.monotonic() < until_s:
+            ready.append(task_for(len(ready)))
+        return lambda number: ready[number % period] if number % period < len(ready) else task_for(number)
 
 
 class Sender(NamedTuple):
@@ -97,7 +133,9 @@ class Sender(NamedTuple):
         await self.submitter._awaited(sending)
 
 
-def tasks_of(submitter: Starter, work: Work | Varied, args: Args, kwargs: Kwargs) -> tuple[str, Callable[[int], Task]]:
+def tasks_of(
+    submitter: Starter, work: Work | Varied | Rebuilt, args: Args, kwargs: Kwargs
+) -> tuple[str, Callable[[int], Task]]:
     """Return the name of some work, and a function that returns the task for the number of a request."""
     if isinstance(work, str) or callable(work):
         name = work if isinstance(work, str) else name_of(work)
@@ -117,6 +155,8 @@ def tasks_of(submitter: Starter, work: Work | Varied, args: Args, kwargs: Kwargs
         return name, lambda _: task
     if isinstance(work, Varied):
         return work.workflow.name, partial(work.put, _repeatable(submitter, work.workflow))
+    if isinstance(work, Rebuilt):
+        return work.workflow.name, work.tasks(submitter)
     given = [work] if isinstance(work, Workflow) else work
     if not isinstance(given, list | tuple) or not given or not all(isinstance(each, Workflow) for each in given):
         raise InvalidLoadError(
@@ -282,6 +322,14 @@ class Request:
                     return step.failure
             error = error or self._run.exception
         return Failure(type(error).__name__, str(error))
+
+    def replaced_failure(self) -> Failure | None:
+        """Return the first failure that `on_error` has hidden in a request. None: it has none."""
+        if self._run is None or not self._run.record.table.fallback:
+            return None
+        table = self._run.record.table
+        failure = next(filter(None, map(table.failure.get, sorted(table.fallback))), None)
+        return failure and replace(failure, type_name=f"{failure.type_name} (replaced)")
 
     def add_to(self, ledger: Ledger, took_s: float, left_s: float, parts: Parts) -> None:
         """Add its times to the account, whatever its outcome. See `Ledger.add_run` for the arguments."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from typing import TYPE_CHECKING
 
 from mpreg_lab import terminal
@@ -9,7 +10,7 @@ from mpreg_lab.client.exports import exported
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.runs.saved_run import SavedRun
 from mpreg_lab.errors import SavedRunError, require
-from mpreg_lab.support.files import AnyPath, decode
+from mpreg_lab.support.files import AnyPath, decode, read_bytes
 from mpreg_lab.view.drawing.charts import INK
 from mpreg_lab.workflow.record import FaultNote, RunStatus
 
@@ -22,6 +23,8 @@ from .verdict import Bottleneck, bottleneck
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
     from pandas import DataFrame
+
+_PATH = re.compile(r'(?![\s\ufeff]*[\[{])[^\0\n"]{1,4096}')
 
 
 class LoadResult:
@@ -115,12 +118,15 @@ class LoadResult:
         return exported(files.to_json(self._measured, self._requests), path)
 
     @classmethod
-    def from_json(cls, text: str | bytes) -> LoadResult:
-        """Load a result that `to_json` has saved, such as a baseline for `compare`. Nothing in the text is executed.
+    def from_json(cls, text: str | bytes | AnyPath) -> LoadResult:
+        """Load a result that `to_json` has saved, from its text or its path. Nothing in the text is executed.
 
         Raises:
             SavedRunError: If the text is not a saved load test.
+            OSError: If the file cannot be read.
         """
+        if not isinstance(text, str | bytes | bytearray) or (isinstance(text, str) and _PATH.fullmatch(text)):
+            text = read_bytes(text, signature=files.FORMAT)
         try:
             return cls(*files.from_json(decode(text)))
         except ValueError as error:

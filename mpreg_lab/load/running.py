@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+import os
+import re
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import ExitStack
 from functools import partial
+from pathlib import Path
 from typing import Any
 
+from mpreg_lab import terminal
 from mpreg_lab.client.aio import AsyncClient
 from mpreg_lab.client.blocking import hide_internal_frames, hide_internal_frames_async, in_a_thread, wait, wait_async
 from mpreg_lab.client.captured import Captured
@@ -15,24 +19,30 @@ from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.cluster.connected import ConnectedCluster
-from mpreg_lab.cluster.faults import Action, Script
+from mpreg_lab.cluster.faults import Action
 from mpreg_lab.engine.program import program
-from mpreg_lab.errors import InvalidLoadError, LoadTestError
+from mpreg_lab.errors import InvalidLoadError, LoadTestError, SavedRunError
+from mpreg_lab.support.files import AnyPath
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import SENT_FUNCTION
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.limits import limited
 
+from .baseline import with_baseline
+from .each import Turns
 from .findings import missed_limits, misses
 from .generator import LoadTest
 from .plan import WARM_UP_S, LoadPlan, Rates, load_plan
-from .requests import Args, Kwargs, Sender, Varied, Work, tasks_of
+from .requests import Args, Kwargs, Rebuilt, Sender, Varied, Work, tasks_of
 from .result import LoadResult
 from .statistics import Measurement
 
 Show = Callable[[LoadTest], Callable[[LoadResult], object]]
 """Begins to show a test, and returns the function that receives its result."""
+Faults = str | Iterable[str | tuple[float, Action]]
 
+_CODE = re.compile(r"[(=\n]")
+"""No name of a function has these, and each cell with a step has one."""
 _AT_ONCE_S = 0.1
 """How long to wait for a refusal before showing a test. One that never started needs no view."""
 
@@ -50,9 +60,12 @@ def load_test(
     warm_up: float = WARM_UP_S,
     timeout: float = 30,
     expect: str | Iterable[str] = (),
-    faults: Script = (),
+    faults: Faults = (),
     name: str = "",
     requests: int | None = None,
+    each: Mapping[str, object] | None = None,
+    names: Mapping[str, object] | None = None,
+    baseline: LoadResult | AnyPath | None = None,
 ) -> LoadResult:
     """Put a cluster under load, and return its throughput and latency. A notebook shows the test live.
 
@@ -60,7 +73,8 @@ def load_test(
 
     Args:
         cluster: A cluster, a client, or a server or client of the fixtures.
-        work: A function, its name, a workflow, or a list of workflows that the requests take in turn.
+        work: A function, its name, the text of a cell, a workflow, or a list of workflows that the requests take in
+            turn. A text needs the extra `notebook`.
         args: The arguments of the function, or a function that returns them for the number of a request, from 0.
             If that raises StopIteration, the test ends with what it has measured.
         kwargs: The keyword arguments of the function, or a function that returns them, as for `args`.
@@ -72,9 +86,14 @@ def load_test(
         warm_up: The seconds of load before the first level, which are not counted.
         timeout: The seconds after which a request is cancelled, and counts as failed.
         expect: Limits for each level, such as "p95<200ms" and "errors<1%".
-        faults: Faults with their seconds since the first level began, as for `cluster.faults.play`.
+        faults: Faults with their seconds since the first level began: "at 1 kill b", or as for `cluster.faults.play`.
         name: The name in views. Empty: that of the work.
         requests: Each level ends after so many requests. There is then no warm-up, unless `warm_up` is given.
+        each: Lists or tables by a name. Each request gets the next value or row: as a variable of the text, or as a
+            keyword argument of the function.
+        names: The variables and functions that the text uses, such as `globals()`.
+        baseline: An earlier result or its JSON file, for limits such as "p95<baseline+20%". Without callers and rate,
+            the test has the same load.
 
     Raises:
         InvalidLoadError: If an argument is invalid. Nothing was sent.
@@ -83,8 +102,8 @@ def load_test(
             result. An exception of `args` or `kwargs` has that attribute too.
         KeyboardInterrupt: After an interrupt. Its `load` is the result so far.
     """
-    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect, requests)
-    return run_test(prepare(cluster, work, args, kwargs, plan, faults, name), _live_view())
+    plan = relative_to(baseline, load_plan(callers, rate, seconds, warm_up, timeout, expect, requests))
+    return run_test(prepare(cluster, work, args, kwargs, plan, faults, name, each=each, names=names), _live_view())
 
 
 @hide_internal_frames_async
@@ -100,14 +119,19 @@ async def load_test_async(
     warm_up: float = WARM_UP_S,
     timeout: float = 30,
     expect: str | Iterable[str] = (),
-    faults: Script = (),
+    faults: Faults = (),
     name: str = "",
     requests: int | None = None,
+    each: Mapping[str, object] | None = None,
+    names: Mapping[str, object] | None = None,
+    baseline: LoadResult | AnyPath | None = None,
 ) -> LoadResult:
     """Async variant of `load_test`. Works on any event loop. Cancelling the awaiting task ends the test."""
-    plan = load_plan(callers, rate, seconds, warm_up, timeout, expect, requests)
+    plan = relative_to(baseline, load_plan(callers, rate, seconds, warm_up, timeout, expect, requests))
     preparing = asyncio.ensure_future(
-        in_a_thread(partial(prepare, cluster, work, args, kwargs, plan, faults, name, Captured()))
+        in_a_thread(
+            partial(prepare, cluster, work, args, kwargs, plan, faults, name, Captured(), each=each, names=names)
+        )
     )
     try:
         test = await asyncio.shield(preparing)
@@ -129,27 +153,57 @@ async def load_test_async(
     return _checked(test, result)
 
 
+def relative_to(baseline: LoadResult | AnyPath | None, plan: LoadPlan) -> LoadPlan:
+    """Return a plan whose relative limits have their values. Raises InvalidLoadError."""
+    if isinstance(baseline, str | os.PathLike):
+        try:
+            baseline = LoadResult.from_json(Path(baseline))
+        except (OSError, SavedRunError) as error:
+            why = error.strerror if isinstance(error, OSError) else error
+            raise InvalidLoadError(
+                f"the baseline {baseline} cannot be read: {why}. Save one with to_json, or with %mpreg export"
+            ) from error
+    if not isinstance(baseline, LoadResult | None):
+        raise InvalidLoadError(f"the baseline must be the result of a load test or its file, not {baseline!r:.60}")
+    return with_baseline(plan, baseline and (baseline._measured, baseline._requests))
+
+
 def prepare(
     cluster: Any,
-    work: Work | Varied,
+    work: Work | Varied | Rebuilt,
     args: Args,
     kwargs: Kwargs,
     plan: LoadPlan,
-    faults: Script,
+    faults: Faults,
     name: str,
     context: Captured | None = None,
+    *,
+    each: Mapping[str, object] | None = None,
+    names: Mapping[str, object] | None = None,
 ) -> LoadTest:
     """Return a test that has not started. `run_test` must follow. See `load_test` for the arguments.
 
     Args:
         context: The settings for all requests. None: those of this thread.
     """
+    for option, given in {"each": each, "names": names}.items():
+        if not isinstance(given, Mapping | None):
+            raise InvalidLoadError(f"{option} must be a dict by the names of variables, not {given!r:.60}")
+    turns = Turns(each or {}, terminal.say)
     with ExitStack() as cleanup:
         if not isinstance(cluster, BaseCluster | Client):
             cluster = _client_for(cluster)
             cleanup.callback(cluster.close)
         cluster._check_running()
         cluster._jobs_for(SENT_FUNCTION, None, None)  # Nodes that start during the test would change its figures.
+        if isinstance(work, str) and (names is not None or _CODE.search(work)):
+            if args != () or kwargs is not None:
+                raise InvalidLoadError("args and kwargs are for a function. To vary the text of a cell, give each=")
+            work = frontend().load_work(cluster, work, names or {}, turns, plan)
+        elif names is not None or (each and not (isinstance(work, str) or callable(work))):
+            raise InvalidLoadError("names is for the text of a cell, and each for such a text or a function")
+        elif each:
+            kwargs = partial(_with_turn, kwargs or {}, turns)
         own_name, task_for = tasks_of(cluster.submitter, work, args, kwargs)
         script = _script(cluster, faults)
         if script and plan.searches:
@@ -158,6 +212,10 @@ def prepare(
         test = LoadTest(cluster, sender, str(name or own_name), task_for, plan, script, closing := ExitStack())
         closing.enter_context(cleanup.pop_all())
     return test
+
+
+def _with_turn(kwargs: Kwargs, turns: Turns, number: int) -> dict[str, object]:
+    return {**((kwargs(number) if callable(kwargs) else kwargs) or {}), **turns.at(number)}
 
 
 def run_test(test: LoadTest, show: Show | None) -> LoadResult:
@@ -235,14 +293,22 @@ def _client_for(target: Any) -> Client:
     raise InvalidLoadError(f"the first argument must be a cluster or a client, not {target!r:.60}")
 
 
-def _script(cluster: BaseCluster | Client, faults: Script) -> list[tuple[float, Action]]:
+def _script(cluster: BaseCluster | Client, faults: Faults) -> list[tuple[float, Action]]:
     """Check the faults now, because a script only logs its errors."""
-    script = list(limited(faults, "faults of a load test", InvalidLoadError))
-    if script and not hasattr(cluster, "faults"):
-        raise InvalidLoadError("faults need a cluster that this program has started, not a client")
-    for entry in script:
+    entries = [faults] if isinstance(faults, str) else list(limited(faults, "faults of a load test", InvalidLoadError))
+    script: list[tuple[float, Action]] = []
+    for entry in (each for each in entries if each != ""):
+        if not hasattr(cluster, "faults"):
+            raise InvalidLoadError("faults need a cluster that this program has started, not a client")
         at_s, action = entry if isinstance(entry, tuple | list) and len(entry) == 2 else (None, None)
-        if not (isinstance(at_s, int | float) and at_s >= 0 and isinstance(action, Action)):
-            raise InvalidLoadError(f'a fault must be a pair such as (2.0, Kill("a")), not {entry!r:.60}')
+        if isinstance(entry, str):
+            script += frontend().read_faults(cluster.faults, entry)
+        elif isinstance(at_s, int | float) and at_s >= 0 and isinstance(action, Action):
+            script.append((at_s, action))
+        else:
+            raise InvalidLoadError(
+                f'a fault must be a text such as "at 2 kill a", or a pair such as (2.0, Kill("a")), not {entry!r:.60}'
+            )
+    for _, action in script:
         cluster.faults._check(action)  # type: ignore[union-attr]
     return script

@@ -228,7 +228,7 @@ class LevelFigures(msgspec.Struct, frozen=True):
         return self.errors if limit.figure == "errors" else self.errors / self.calls
 
     def missed(self, limits: Iterable[Limit]) -> list[Limit]:
-        return [limit for limit in limits if not limit.holds_for(self.value_for(limit))]
+        return [limit for limit in limits if not limit.holds_for(self.value_for(limit), self.level)]
 
 
 class LevelTally:

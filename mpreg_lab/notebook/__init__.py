@@ -6,13 +6,14 @@ import sys
 from importlib.util import find_spec
 from typing import TYPE_CHECKING, Any
 
+from mpreg_lab.errors import require
 from mpreg_lab.support.frames import importing_much
 
 from .kernel.shell import notebook_shell
 
 if TYPE_CHECKING:
     import threading
-    from collections.abc import Callable
+    from collections.abc import Callable, Mapping
     from pdb import Pdb
 
     from mpreg_lab.client.calls.open_run import OpenRun
@@ -21,10 +22,15 @@ if TYPE_CHECKING:
     from mpreg_lab.client.history import OtherRun
     from mpreg_lab.client.runs.run import Run
     from mpreg_lab.client.sync import Client
+    from mpreg_lab.cluster.faults import Action, Faults
+    from mpreg_lab.load.each import Turns
     from mpreg_lab.load.generator import LoadTest
+    from mpreg_lab.load.plan import LoadPlan
     from mpreg_lab.load.result import LoadResult
 
+    from .clusters import AnyCluster
     from .display.cluster_display import ClusterDisplay
+    from .magics.load_work import CellWork
 
 
 class NotebookFrontend:
@@ -102,6 +108,20 @@ class NotebookFrontend:
         from .display.load_display import is_in_cell
 
         return is_in_cell(result)
+
+    def load_work(
+        self, cluster: AnyCluster, text: str, names: Mapping[str, object], turns: Turns, plan: LoadPlan
+    ) -> CellWork:
+        require("notebook", "IPython", what="the text of a cell")
+        with importing_much():
+            from .magics.load_work import work_of_text
+
+        return work_of_text(cluster, text, names, turns, plan)
+
+    def read_faults(self, faults: Faults, text: str) -> list[tuple[float, Action]]:
+        from .magics.fault_words import timed_faults
+
+        return timed_faults(faults, text)
 
     def run_view(self, run: Run) -> object:
         from .display.run_display import RunDisplay

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple, NoReturn
 from mpreg_lab.cells.typed import pasted_character, without_comment
 from mpreg_lab.errors import MagicError
 from mpreg_lab.system.paths import ESCAPE
+from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.names import normal_name
 
 _WIDTH = 80
@@ -256,12 +257,7 @@ class Command:
 
     def words(self, line: str) -> list[str]:
         """Split a line like a shell. Raises MagicError if the words would not be what they look like."""
-        splitter = shlex.shlex(typed_line(self.magic, line), posix=True, punctuation_chars=";" if self.commands else "")
-        splitter.whitespace_split, splitter.commenters, splitter.escape = True, "", ESCAPE
-        try:
-            words = list(splitter)
-        except ValueError as exc:
-            raise MagicError(f"{self.magic}: {str(exc).lower()}. Close the quotation mark") from exc
+        words = split_line(self.magic, line, has_commands=bool(self.commands))
         for word, following in pairwise(words):
             # `a=gpu, b=cpu` is two nodes. In `a=gpu, model`, the second resource would become a node.
             if word.endswith(",") and not ("=" in word and re.search("[=:]", following)) and following[:1] != "-":
@@ -315,6 +311,23 @@ class Command:
         if self.more:
             yield ""
             yield self.more()
+
+
+def command_named(name: str, commands: Mapping[str, Command], magic: str) -> Command:
+    """The command of that name."""
+    if name not in commands:
+        raise MagicError(f"{magic} has no {name!r}. {did_you_mean(name, commands, 'It has: ')}")
+    return commands[name]
+
+
+def split_line(magic: str, line: str, *, has_commands: bool) -> list[str]:
+    """Split a line like a shell. Among commands, a semicolon is a word."""
+    splitter = shlex.shlex(typed_line(magic, line), posix=True, punctuation_chars=";" if has_commands else "")
+    splitter.whitespace_split, splitter.commenters, splitter.escape = True, "", ESCAPE
+    try:
+        return list(splitter)
+    except ValueError as exc:
+        raise MagicError(f"{magic}: {str(exc).lower()}. Close the quotation mark") from exc
 
 
 def typed_line(magic: str, line: str) -> str:

@@ -96,6 +96,28 @@ def test_a_comparison_leads_with_what_changed_most():
     assert headline({}, {}).startswith("little has changed")
 
 
+def compared(first, second):
+    return repr(load_of(**first).compare(load_of(**second))).split("\n")[0].removeprefix("Load tests compared: ")
+
+
+def test_only_equal_loads_are_compared():
+    few, many, search = {"callers": 1, "seconds": 1}, {"callers": (1, 4), "seconds": 1}, {"rate": "auto", "seconds": 1}
+
+    assert compared(many, {"rate": 2, "seconds": 1}).endswith("cannot be compared: 1 caller, 4 callers; 2 per second.")
+    assert compared(few, many).startswith("little has changed")
+    assert compared(few, many).endswith("That is with 1 caller, as not all tests have completed the other levels.")
+    assert "cannot be compared" in compared({"rate": (5, 50, 5), "seconds": 1}, {"rate": (5, 50), "seconds": 1})
+    assert compared(search, many).startswith("only some of the tests have searched")
+    assert compared(search, search | {"expect": "p95<90ms"}).startswith("the searches have different limits")
+
+
+@pytest.mark.parametrize("kind", [str, Path])
+def test_a_result_is_read_from_its_path(kind):
+    assert repr(LoadResult.from_json(kind(FIXTURES / "format-1.json"))) == repr(LoadResult.from_json(FORMAT_1))
+    with pytest.raises(FileNotFoundError):
+        LoadResult.from_json(kind("missing.json"))
+
+
 def test_several_tests_are_compared_by_their_names():
     first, *others = (load_of(nodes=count, callers=6, seconds=0.52, name=f"{count} nodes") for count in (1, 2, 3))
 

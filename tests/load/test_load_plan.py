@@ -76,7 +76,7 @@ def test_the_default_levels_reach_twice_the_slots_in_ten_seconds(slots, most):
     ],
 )
 def test_a_limit_has_two_sides(text, meets, misses):
-    assert (read_limit(text).holds_for(meets), read_limit(text).holds_for(misses)) == (True, False)
+    assert (read_limit(text).holds_for(meets, Level(1)), read_limit(text).holds_for(misses, Level(1))) == (True, False)
 
 
 @pytest.mark.parametrize(

@@ -258,11 +258,15 @@ class Draft:
 
     def code_in_notebook(self) -> str:
         """Return the code that `build` runs: its statements, the calls in arguments, and the loops of fan-outs."""
+        return "\n".join(map(ast.unparse, self.nodes_in_notebook()))
+
+    def nodes_in_notebook(self) -> list[ast.AST]:
+        """Return the syntax of that code."""
         nodes: list[ast.AST] = [statement.node for statement, _ in self._cell.first]
         for line in self._lines.values():
             loops = [part for part in ast.walk(line.statement) if line.is_group and isinstance(part, ast.comprehension)]
             nodes += [*line.local_calls, *loops]
-        return "\n".join(map(ast.unparse, nodes))
+        return nodes
 
     def advice(self, call: Nested, namespace: Mapping[str, object] = MappingProxyType({})) -> tuple[str, ...]:
         """Return the lines to write so that a call becomes a separate step. Empty: none would give the same result."""

@@ -10,13 +10,11 @@ import re
 import shlex
 import subprocess
 import sys
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
-from itertools import chain, groupby
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
-
-import msgspec
 
 from mpreg_lab import examples
 from mpreg_lab.client.frontend import frontend
@@ -26,14 +24,14 @@ from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import use_default_store
 from mpreg_lab.cluster.connected import ConnectedCluster
-from mpreg_lab.cluster.faults import Action, Faults, Playing
+from mpreg_lab.cluster.faults import Playing
 from mpreg_lab.cluster.local import Launched, LocalCluster, running_clusters
 from mpreg_lab.cluster.templates import template_libraries
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import MagicError, require
 from mpreg_lab.notebook import connecting, settings
 from mpreg_lab.notebook.clusters import Notebook, check_variable, keep, members, start, stop
-from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, delay, in_columns, names
+from mpreg_lab.notebook.command_line import PARAMETERS, Command, Parameter, command_named, in_columns, names
 from mpreg_lab.notebook.display.run_display import watch
 from mpreg_lab.notebook.in_order.cell_run import CellRun, RerunRequest
 from mpreg_lab.notebook.lineage.cell_names import cell_names
@@ -49,12 +47,14 @@ from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.text import plain
 
+from . import recent_loads
+from .fault_words import FAULTS, fault_script, written
 from .job_commands import job_commands
 
 if TYPE_CHECKING:
     import pandas as pd
 
-    from mpreg_lab.load.result import LoadResult
+    from mpreg_lab.load.result import LoadComparison, LoadResult
 
 _EXIT_S = 5.0
 _MOST_DIGITS = 9
@@ -341,14 +341,6 @@ def _log(notebook: Notebook, node: str, *, cluster: str | None = None) -> None:
 
 # --- faults -------------------------------------------------------------------------------------------------------
 
-FAULTS = {
-    method.__name__: Command(f"%mpreg faults {method.__name__}", method)
-    for method in (
-        *(Faults.cut, Faults.delay, Faults.slow, Faults.drop, Faults.duplicate, Faults.reorder, Faults.partition),
-        *(Faults.heal, Faults.kill, Faults.restart, Faults.pause, Faults.resume),
-    )
-}
-
 
 def _faults_help() -> str:
     lines = ["Put `at SECONDS` before a fault to delay it. See docs/reference/faults.md.", ""]
@@ -374,7 +366,7 @@ def _faults_help() -> str:
 def _faults(notebook: Notebook, *faults: str, cluster: str | None = None) -> pd.DataFrame | Playing | None:
     """Inject faults into a cluster. Without a fault, show a table of those that were injected."""
     target = notebook.local_cluster(cluster)
-    script = fault_script(target, faults)
+    script = fault_script(target.faults, faults)
     if not script:
         rows = [(round(done.at_s, 3), written(done.action), done.error) for done in target.faults.log]
         return _table(rows, columns=["at_s", "action", "error"])
@@ -383,33 +375,6 @@ def _faults(notebook: Notebook, *faults: str, cluster: str | None = None) -> pd.
     for _, action in script:
         target.faults.do(action)
     return None
-
-
-def fault_script(cluster: Launched, words: Sequence[str]) -> list[tuple[float | None, Action]]:
-    """The actions that the words ask for, each with its time in seconds from now, or None."""
-    script: list[tuple[float | None, Action]] = []
-    for is_end, part in groupby(words, lambda word: word == ";"):
-        if is_end:
-            continue
-        name, *arguments = part
-        at_s = None
-        if name == "at":
-            try:
-                if arguments[1] in ("s", "ms", "min"):
-                    arguments[:2] = ["".join(arguments[:2])]
-                at_s, name, arguments = delay(arguments[0]), arguments[1], arguments[2:]
-            except (IndexError, argparse.ArgumentTypeError) as exc:
-                raise MagicError("%mpreg faults at: expected seconds from now, and a fault: at 0.5 kill b") from exc
-        actions: list[Action] = []
-        command(name, FAULTS, "%mpreg faults").call(cluster.faults.recorded(actions), arguments)
-        script += [(at_s, action) for action in actions]
-    return script
-
-
-def written(action: Action) -> str:
-    """An action as `%mpreg faults` reads it: `delay a b 0.2`."""
-    name = type(action).__name__.lower()
-    return f"{name} {FAULTS[name].written(msgspec.structs.asdict(action))}".rstrip()
 
 
 # --- runs ---------------------------------------------------------------------------------------------------------
@@ -475,8 +440,10 @@ def _graph(notebook: Notebook, *, forget: Sequence[int] | None = None) -> None:
 )
 def _compare(
     notebook: Notebook, before: str | None = None, after: str | None = None, *, cluster: str | None = None
-) -> Comparison:
-    """Compare two runs: which steps are slower or faster, were added or removed, or ended differently."""
+) -> Comparison | LoadComparison:
+    """Compare two runs or load tests: what is slower or faster, was added or removed, or ended differently."""
+    if (compared := recent_loads.compared(notebook, before, after, cluster)) is not None:
+        return compared
     if before is None and len(notebook.runs(cluster)) < 2 and len(notebook.history(cluster)) < 2:
         raise MagicError("%mpreg compare: there are fewer than two runs. Run the workflow again: %mpreg rerun")
     first, second = notebook.run(before or "-2", cluster), notebook.run(after or "-1", cluster)
@@ -668,7 +635,7 @@ def _formats_help() -> str:
 def _export(
     notebook: Notebook,
     file: str,
-    run: str = "-1",
+    run: str | None = None,
     *,
     format: str | None = None,
     force: bool = False,
@@ -679,6 +646,7 @@ def _export(
 
     Args:
         file: The file to write
+        run: A variable, or a number in %mpreg runs. Default: the last run or load test
         format: The format, whatever the name of the file
         force: Replace an existing file
         secrets: Keep secrets in a .json or .py file, which only you can read
@@ -686,7 +654,7 @@ def _export(
     path = files.user_path(file)
     name = format or _format_of(path)
     endings, what = _FORMATS[name]
-    exported = _load_test(notebook, run) or notebook.run(run, cluster)
+    exported = recent_loads.named(notebook, run, cluster) or notebook.run(run or "-1", cluster)
     write = getattr(exported, f"to_{name}", None)
     if not isinstance(exported, SavedRun):
         what = "the load test, for " + ("any browser" if name == "html" else "%mpreg open")
@@ -705,13 +673,6 @@ def _export(
     except OSError as exc:
         raise MagicError(f"%mpreg export: {path} cannot be written: {exc.strerror}") from exc
     notebook.say(f"wrote {path}: {what}")
-
-
-def _load_test(notebook: Notebook, word: str) -> LoadResult | None:
-    """Return the result of a load test by its variable. Without one, that package has not been imported."""
-    module = sys.modules.get("mpreg_lab.load.result")
-    held = notebook.names.get(word)
-    return held if module is not None and isinstance(held, module.LoadResult) else None
 
 
 def _format_of(path: Path) -> str:
@@ -748,6 +709,7 @@ def _open(notebook: Notebook, file: str, *, out: str | None = None) -> SavedRun 
         from mpreg_lab.load.result import LoadResult
 
         run = LoadResult.from_json(data)
+        recent_loads.note(notebook.names, run)
     else:
         run = SavedRun.from_json(data)
     if out:
@@ -866,11 +828,9 @@ def _help(notebook: Notebook, name: str | None = None) -> None:
     notebook.say(command(name).help() if name else overview())
 
 
-def command(name: str, commands: Mapping[str, Command] = COMMANDS, magic: str = "%mpreg") -> Command:
+def command(name: str) -> Command:
     """The command of that name."""
-    if name not in commands:
-        raise MagicError(f"{magic} has no {name!r}. {did_you_mean(name, commands, 'It has: ')}")
-    return commands[name]
+    return command_named(name, COMMANDS, "%mpreg")
 
 
 def overview() -> str:

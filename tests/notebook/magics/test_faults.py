@@ -9,7 +9,8 @@ import pytest
 from mpreg_lab.cluster.faults import Action, Cut, Delay, Drop, Heal, Kill, Reorder, Restart
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MagicError
-from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS, fault_script, written
+from mpreg_lab.notebook.magics.commands import COMMANDS
+from mpreg_lab.notebook.magics.fault_words import FAULTS, fault_script, written
 
 LINES: dict[str, list[Action]] = {
     "kill b": [Kill("b")],
@@ -48,7 +49,7 @@ def cluster() -> Iterator[LocalCluster]:
 
 
 def script(cluster: LocalCluster, line: str) -> list[tuple[float | None, Action]]:
-    return fault_script(cluster, COMMANDS["faults"].words(line))
+    return fault_script(cluster.faults, COMMANDS["faults"].words(line))
 
 
 def test_a_line_says_what_to_do(cluster: LocalCluster):

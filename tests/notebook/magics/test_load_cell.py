@@ -11,7 +11,9 @@ from IPython.utils.capture import capture_output
 from mpreg_lab import LocalCluster
 from mpreg_lab.engine.calling.change_check import ChangeCheck
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, MagicError, MpregError, NotationError, RoutingError
-from mpreg_lab.notebook.magics import load_cell, load_data
+from mpreg_lab.load import each as load_each
+from mpreg_lab.load import requests as load_requests
+from mpreg_lab.notebook.magics import load_work
 from scripts.notebooks import METADATA, execute
 from tests.notebook.magics.test_magics import run
 from tests.notebook.magics.test_magics import shell as shell
@@ -60,8 +62,8 @@ def test_plain_python_gets_the_values_too(shell, names):
 
 
 def test_each_of_many_values_is_used_once_and_the_cell_is_built_once(shell, names, monkeypatch):
-    builds, build = [], load_cell.build
-    monkeypatch.setattr(load_cell, "build", lambda read: builds.append(read) or build(read))
+    builds, build = [], load_work.build
+    monkeypatch.setattr(load_work, "build", lambda read: builds.append(read) or build(read))
     run(shell, "many = [{'x': n} for n in range(300)]")
 
     attempt(shell, f'{COUNTED} 300 --each row=many\nx = extract(row=row) @ "cpu"\npredict((x, 1)) | retries(1)')
@@ -73,9 +75,10 @@ def test_each_of_many_values_is_used_once_and_the_cell_is_built_once(shell, name
 def test_each_takes_data_as_people_have_it(shell, names):
     run(shell, "import itertools, pandas, polars, pyarrow\ndata = {'x': [1, 2], 'y': [0.5, 1.5]}\nx = 'y'")
     run(shell, "table, other, arrow = pandas.DataFrame(data), polars.DataFrame(data), pyarrow.table(data)")
+    run(shell, "import dask.dataframe, duckdb\nlazy, sql = dask.dataframe.from_pandas(table, 2), duckdb.from_df(table)")
     rows = [{"x": 1, "y": 0.5}, {"x": 2, "y": 1.5}]
     for options, argument, expected in [
-        *[(f"--each row={each}", "row", rows) for each in ("table", "other", "arrow")],
+        *[(f"--each row={each}", "row", rows) for each in ("table", "other", "other.lazy()", "arrow", "lazy", "sql")],
         ("""--each "row=table.to_dict('records')" """, "row", rows),
         ("""--each=row='table["x"]'""", "row", [1, 2]),
         ("""--each "row=table['x']" """, "row", [1, 2]),
@@ -124,11 +127,11 @@ def test_each_request_follows_the_seed_of_its_cell(shell, names):
 
 
 def test_values_that_are_left_out_are_named(shell, names, monkeypatch):
-    monkeypatch.setattr(load_data, "MOST_VALUES", 3)
+    monkeypatch.setattr(load_each, "MOST_VALUES", 3)
 
     said = [attempt(shell, f"{COUNTED} 1 --each n=range({count})\npredict(n)")[1] for count in (3, 4)]
 
-    assert ["the first 3 values of range" in each for each in said] == [False, True]
+    assert ["the first 3 values of n" in each for each in said] == [False, True]
 
 
 def test_a_table_gives_its_rows_whatever_the_variable_is_called(shell, names):
@@ -154,46 +157,115 @@ def test_calls_in_arguments_run_for_each_value_and_see_it(shell, names):
     ]:
         names["seen"].clear()
 
-        error, shown = attempt(shell, f"{COUNTED} 3 --each row=rows\n{cell}")
+        error, _ = attempt(shell, f"{COUNTED} 3 --each row=rows\n{cell}")
 
         assert (error, names["seen"], names["row"]) == (None, expected, {"x": -1}), cell
-        assert "same value" not in shown
-    assert "same value" in attempt(shell, f"{COUNTED} 1\npredict(current())")[1]
 
 
-@pytest.mark.parametrize("cell", ["predict(n)", "if n >= 0:\n    predict(n)"])
-def test_values_that_take_too_long_to_prepare_are_left_out_unless_they_are_requested(shell, names, monkeypatch, cell):
-    for name, value in {"_LEAST_VALUES": 3, "_ESTIMATE_S": 0, "ARGUMENTS_S": 0, "BUILDS_S": 0}.items():
-        monkeypatch.setattr(load_data, name, value)
-    for options, count, used in [("--rate 100", 3, 3), ("--rate 100", 4, 3), ("--callers 1 --requests 5", 5, 5)]:
-        names["seen"].clear()
-        seconds = "--seconds 0.05" * ("--rate" in options)
+@pytest.mark.parametrize("cell", ["predict((a, b))", "if a >= 0:\n    predict((a, b))"])
+@pytest.mark.parametrize("building_s", [0, 60])
+def test_each_list_starts_again_after_its_own_last_value(shell, names, monkeypatch, cell, building_s):
+    monkeypatch.setattr(load_requests, "_BUILDING_S", building_s)
 
-        _, shown = attempt(shell, f"%%mpreg_load {options} {seconds} --warm-up 0 --each n=range({count})\n{cell}")
+    attempt(shell, f"{COUNTED} 14 --each a=range(4) --each b=range(3)\n{cell}")
 
-        assert set(names["seen"]) == set(range(used))
-        assert ("Only the first 3 values" in shown) == (used < count)
+    assert names["seen"] == [(n % 4, n % 3) for n in range(14)]
 
 
-def test_a_draw_or_a_counter_that_gives_all_requests_one_value_is_named(shell, names):
-    run(shell, "import itertools, random, numpy\nrng, ids, n = numpy.random.default_rng(0), itertools.count(), 0")
-    run(shell, "own, keys = random.Random(0), list(range(9))")
-    for cell, is_same in [
-        ("key = rng.integers(10**9)", True),
-        ("key = next(ids)", True),
-        ("n += 1\nkey = n", True),
-        ("key = own.randrange(10**9)", True),
-        ("key = own.random()", True),
-        ("key = rows.pop()['x']", True),
-        ("key = keys.pop()", True),
-        ("random.seed(1)\nkey = random.random()", True),
-        ("key = random.random()", False),
-    ]:
-        names["seen"].clear()
+STATE = """
+import itertools, random, numpy, collections
+rng, ids, n, own = numpy.random.default_rng(0), itertools.count(), 0, random.Random(0)
+keys, waiting = list(range(9)), collections.deque("abcde")
+def draw(): return own.random()
+def same(x): return x
+seen.clear()
+"""
 
-        error, shown = attempt(shell, f"{COUNTED} 3\n{cell}\npredict(key)")
 
-        assert (error, len(set(names["seen"])) == 1, "same value" in shown) == (None, is_same, is_same), cell
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "key = rng.integers(10**9)\npredict(key)",
+        "key = next(ids)\npredict(key)",
+        "key = f'user-{next(ids)}'\nsent = same(key)\npredict((key, sent))",
+        "n += 1\nkey = n\npredict(key)",
+        "n = n + 2\npredict(n)",
+        "key = own.random()\nif key > 0.5:\n    predict(key)\nelse:\n    predict(-key)",
+        "key = rows.pop()['x']\npredict(key)",
+        "a = same(1)\nkey = waiting.popleft()\npredict((a, key))",
+        "key = keys.pop()\nkey = same(key)\npredict(key)",
+        "predict(next(ids))",
+        "predict({'id': next(ids), 'draw': draw()})",
+        "a = same(1)\npredict((a, next(ids)))",
+        "found = [same(x) for x in own.sample(keys, 2)]\npredict(found)",
+        "random.seed(1)\nkey = random.random()\npredict(key)",
+    ],
+)
+def test_requests_get_what_three_executions_of_the_cell_get(shell, names, cell):
+    run(shell, f"{STATE}\nrows = [dict(x=x) for x in range(3)]\n" + f"{cell}\n" * 3)
+    expected = list(names["seen"])
+    run(shell, f"{STATE}\nrows = [dict(x=x) for x in range(3)]\nkey = 'mine'")
+
+    error, _ = attempt(shell, f"{COUNTED} 3\n{cell}")
+
+    assert (error, names["seen"]) == (None, expected)
+    assert (names["key"], names["n"]) == ("mine", 0)
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "key = str(uuid.uuid4())\npredict(key)",
+        "key = uuid.uuid4().hex\npredict(key)",
+        "key = f'{uuid.uuid4()}'\npredict(key)",
+        "body = {'id': uuid.uuid4()}\npredict(body['id'])",
+        "predict(uuid.uuid4())",
+        "key = random.random()\npredict(key)",
+        "predict(random.random())",
+        "predict(numpy.random.rand())",
+    ],
+)
+def test_each_request_has_its_own_ids_and_draws(shell, names, cell):
+    run(shell, "import numpy, random, uuid")
+
+    error, _ = attempt(shell, f"%%mpreg_load --callers 3 --requests 12\n{cell}")
+
+    assert (error, len(set(names["seen"]))) == (None, 12)
+
+
+def test_state_that_a_step_would_copy_is_refused_unless_nothing_needs_it(shell, names):
+    run(shell, f"{STATE}\ndef sample(generator): return generator.random()")
+    for cell, name in [("key = sample(rng)", "rng"), ("a = same(1)\nn += a\nkey = n", "n")]:
+        error, _ = attempt(shell, f"{COUNTED} 3\n{cell}\npredict(key)")
+
+        assert f"the same copy of {name!r}" in str(error)
+    assert names["seen"] == []
+    assert attempt(shell, f"{COUNTED} 3\na = same(1)\nn += a")[0] is None
+
+
+def test_a_seed_in_the_cell_is_named(shell, names):
+    _, shown = attempt(shell, f"{COUNTED} 1\nimport random\nrandom.seed(1)\nkey = random.random()\npredict(key)")
+
+    assert "line 3: each request repeats this seed" in shown
+
+
+def test_an_error_in_the_arguments_names_its_request_and_keeps_what_was_measured(shell, names):
+    error, _ = attempt(shell, f"""{COUNTED} 3 --each "row=[{{'x':1}},{{}}]"\npredict(row['x'])""")
+
+    assert "the arguments fail for request 2: KeyError" in str(error)
+    assert (names["seen"], len(names["load"].requests()), names["load"].status) == ([1], 1, "failed")
+
+
+@pytest.mark.parametrize(
+    "cell", ["a = look_up(1) | on_error(None)", "a = [look_up(n) | on_error('skip') for n in range(2)]"]
+)
+def test_a_request_in_which_on_error_replaces_a_call_is_an_error(shell, names, cell):
+    run(shell, "def look_up(n):\n    if n: raise ConnectionError('down')")
+
+    error, _ = attempt(shell, f"{COUNTED} 4 --warm-up 0.01 --expect errors<1%\n{cell}")
+
+    assert "has missed errors<1%" in str(error)
+    assert names["load"].errors == {"ConnectionError (replaced)": 4}
 
 
 def test_no_advice_names_an_option_of_workflow_cells(shell, names):
@@ -230,11 +302,40 @@ def test_a_result_is_exported_and_opened(shell, names, tmp_path):
     assert ".html or .json" in str(attempt(shell, f"%mpreg export '{tmp_path}/load.svg' load")[0])
 
 
-def test_a_call_that_is_not_repeated_is_named(shell, names):
-    _, shown = attempt(shell, f"{LOAD} --rate 20\npredict(next(once))")
+def test_commands_without_a_variable_mean_the_last_load_tests(shell, names, tmp_path):
+    run(shell, "%%mpreg --no-assign\nolder = abs(1)")
+    attempt(shell, "%%mpreg_load first --callers 1 --requests 3\npredict(1)")
+    assert "only one load test" in str(attempt(shell, "%mpreg compare")[0])
+    run(shell, f"%mpreg export '{tmp_path}/first.json'")
+    attempt(shell, "%%mpreg_load second --callers 1 --requests 4\npredict(1)")
 
-    assert set(names["seen"]) == {0}
-    assert "next(once) ran in the notebook, before the load" in shown
+    assert run(shell, "%mpreg compare").frame()[["test", "calls"]].values.tolist() == [["first", 3], ["second", 4]]
+    run(shell, f"%mpreg open '{tmp_path}/first.json' -o saved")
+    assert list(run(shell, "%mpreg compare").frame()["test"]) == ["second", "first"]
+    attempt(shell, "%%mpreg_load third --callers 1 --requests 4\npredict(1)")
+    assert list(run(shell, "%mpreg compare saved").frame()["test"]) == ["first", "third"]
+    assert "another load test" in str(attempt(shell, "%mpreg compare saved 0")[0])
+    run(shell, "%%mpreg --no-assign\nnewer = abs(1)")
+    run(shell, f"%mpreg export '{tmp_path}/run.html'")
+    assert "newer" in (tmp_path / "run.html").read_text()
+
+
+def test_a_baseline_is_a_file_or_a_variable(shell, names, tmp_path):
+    attempt(shell, f"{COUNTED} 3\npredict(1)")
+    run(shell, f"before = load\n%mpreg export '{tmp_path}/load.json'")
+    for baseline in ("before", f"'{tmp_path}/load.json'"):
+        header = f"%%mpreg_load -o load --baseline {baseline} --expect"
+
+        assert attempt(shell, f"{header} p50<baseline+1000000000%\npredict(1)")[0] is None
+        assert names["load"].frame()[["callers", "calls"]].values.tolist() == [[1, 3]]
+        assert isinstance(attempt(shell, f"{header} p50 < baseline - 99.9999%\npredict(1)")[0], LoadTestError)
+
+
+def test_an_iterator_that_is_used_up_ends_the_test(shell, names):
+    error, shown = attempt(shell, f"{COUNTED} 20\npredict(next(once))")
+
+    assert (error, names["seen"]) == (None, list(range(9)))
+    assert "The data has ended" in shown
 
 
 def test_a_missed_limit_raises_after_the_result_is_shown_and_assigned(shell, names):
@@ -292,13 +393,15 @@ def test_a_bad_cell_is_refused_before_any_load(shell, names):
         ("--duration=5s", "predict(1)", MagicError, "Did you mean --seconds?"),
         ("--rate auto 5", "predict(1)", MagicError, "either auto or numbers"),
         ('--rate auto --faults "kill back"', "predict(1)", InvalidLoadError, "same cluster for each probe"),
-        ("""--each "row=[{'x':1},{}]" """, "predict(row['x'])", MagicError, "fail for value 2 of --each: KeyError"),
+        ("""--each 'row="rows.csv"' """, "predict(row)", InvalidLoadError, "read the file into a table"),
+        ("--each row=data/rows.csv", "predict(row)", MagicError, "read the file into a table"),
+        ("--baseline none.json --expect p50<baseline", "predict(1)", InvalidLoadError, "none.json cannot be read"),
         ("--expect p95", "predict(1)", InvalidLoadError, "not a limit"),
         ("--each row=rows[0]['x']", "predict(row)", MagicError, "Quote the whole word"),
         ('--each=row=rows[0]["x"]', "predict(row)", MagicError, "Quote the whole word"),
         ("--each row", "predict(row)", MagicError, "such as row=rows"),
-        ("--each row=[]", "predict(row)", MagicError, "has none"),
-        ("--each row=3", "predict(row)", MagicError, "cannot list 3"),
+        ("--each row=[]", "predict(row)", InvalidLoadError, "has none"),
+        ("--each row=3", "predict(row)", InvalidLoadError, "cannot be listed"),
         ("--each row=rows", "predict(1)", MagicError, "does not use"),
         ('--faults "at 1 kil back"', "predict(1)", MagicError, "Did you mean 'kill'"),
     ]:

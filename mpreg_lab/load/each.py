@@ -1,0 +1,94 @@
+"""The values that the requests of a load test take in turn, as `--each` and `each=` give them."""
+
+from __future__ import annotations
+
+import math
+import os
+from collections.abc import Callable, Mapping, Sized
+from itertools import islice
+from typing import Any
+
+from mpreg_lab import runtime
+from mpreg_lab.errors import InvalidLoadError
+
+MOST_VALUES = 1_000_000
+MOST_ENDLESS = 100_000
+_LEAST_VALUES = 200
+"""So many are read from an iterator, however long they take."""
+_ENDLESS_S = 2.0
+"""An iterator may never end. So it is read up to `MOST_ENDLESS`, or for this time."""
+_MORE = object()
+
+
+class Turns:
+    """Lists of values by the name of their variable. Each list starts again after its own last value."""
+
+    def __init__(self, given: Mapping[str, object], say: Callable[[str], object]) -> None:
+        """Raises InvalidLoadError. `say` gets a message for each list that is cut."""
+        self.values = {name: _values_of(name, each, say) for name, each in given.items()}
+
+    @property
+    def period(self) -> int:
+        """After so many requests, all lists start again together."""
+        return math.lcm(*map(len, self.values.values()))
+
+    def at(self, number: int) -> dict[str, object]:
+        """Return the variables of a request."""
+        return {name: each[number % len(each)] for name, each in self.values.items()}
+
+
+def _values_of(name: str, given: object, say: Callable[[str], object]) -> list[object]:
+    if isinstance(given, str | bytes | os.PathLike):
+        raise InvalidLoadError(
+            f"{name!r} needs several values, but {given!r:.60} is one text. Give a list, or read the file into a table "
+            "first, as with pandas.read_csv"
+        )
+    try:
+        values = _listed(given)
+    except Exception as error:  # noqa: BLE001  # The user's iterable may raise anything.
+        raise InvalidLoadError(f"the values of {name!r} cannot be listed: {type(error).__name__}: {error}") from None
+    if not values:
+        raise InvalidLoadError(f"{name!r} needs at least one value, but has none")
+    if values[-1] is _MORE:
+        values.pop()
+        say(f"The requests take the first {len(values):,} values of {name} in turn.")
+    return values
+
+
+def _listed(given: Any) -> list[object]:
+    """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
+    given = _rows_of(given, MOST_VALUES + 1)
+    if isinstance(given, Sized):
+        values = list(islice(given, MOST_VALUES + 1))  # type: ignore[call-overload]
+        return values if len(values) <= MOST_VALUES else [*values[:-1], _MORE]
+    values, until_s = [], runtime.monotonic() + _ENDLESS_S
+    for value in given:
+        if len(values) == MOST_ENDLESS or (len(values) >= _LEAST_VALUES and runtime.monotonic() > until_s):
+            return [*values, _MORE]
+        values.append(value)
+    return values
+
+
+def _rows_of(given: Any, most: int) -> Any:
+    """Return the first rows of a table, whose own items would be its columns. Any other value is returned as it is."""
+    kinds = {(each.__module__.partition(".")[0], each.__name__) for each in type(given).__mro__}
+    if ("dask", "DataFrame") in kinds:
+        return _rows_of(given.head(most, npartitions=-1) if len(given) > most else given.compute(), most)
+    if ("pandas", "DataFrame") in kinds:
+        return given.head(most).to_dict("records")
+    if ("polars", "LazyFrame") in kinds:
+        return given.head(most).collect().to_dicts()
+    if ("polars", "DataFrame") in kinds:
+        return given.head(most).to_dicts()
+    if {("pyarrow", "Table"), ("pyarrow", "RecordBatch")} & kinds:
+        return given.slice(0, most).to_pylist()
+    if hasattr(type(given), "__arrow_c_stream__") and hasattr(given, "columns"):  # As a relation of DuckDB.
+        import pyarrow as pa  # Whoever has such a table has it too.
+
+        rows = (row for batch in pa.RecordBatchReader.from_stream(given) for row in batch.to_pylist())
+        return list(islice(rows, most))
+    if hasattr(type(given), "columns") and hasattr(type(given), "to_pandas"):
+        return _rows_of(given.to_pandas(), most)
+    if any(name == "DataFrame" for _, name in kinds):
+        raise TypeError(f"the rows of a table of {type(given).__module__} are unknown. Convert it to one of pandas")
+    return given

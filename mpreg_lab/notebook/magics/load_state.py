@@ -1,0 +1,74 @@
+"""Finds the lines of a load cell that take the next value from a variable, such as a counter or a generator.
+
+A step would get a copy of it, and so all requests would have the same value.
+"""
+
+from __future__ import annotations
+
+import ast
+import builtins
+from collections import deque
+from collections.abc import Iterable, Iterator, Mapping
+from numbers import Number
+
+from mpreg_lab.cells.reading.scopes import root_of
+
+from .load_data import names_in
+
+_GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomState"), ("torch", "Generator")}
+_GENERATORS |= {("faker", "Faker")}
+_TAKES_ONE = ("pop", "popleft", "popitem")
+
+
+def first_lines(statements: list[ast.stmt], variables: Mapping[str, object]) -> list[ast.stmt]:
+    """Return the lines that only take such values. The notebook can run them first in each request."""
+    found: list[ast.stmt] = []
+    mentioned: set[str] = set()
+    assigned: set[str] = set()
+    for index, statement in enumerate(statements[:-1]):
+        names, targets = set(names_in(statement)), assigned_by([statement])
+        state = advanced(statement, variables)
+        is_alone = statements[index + 1].lineno > (statement.end_lineno or 0)
+        is_alone &= not index or (statements[index - 1].end_lineno or 0) < statement.lineno
+        callees = [root_of(part.func) for part in ast.walk(statement) if isinstance(part, ast.Call)]
+        is_brief = all(
+            not isinstance(each, ast.Name) or each.id in state or _is_builtin(each.id, variables) for each in callees
+        )
+        has_options = any(isinstance(part, ast.BitOr | ast.MatMult) for part in ast.walk(statement))
+        can_move = names.isdisjoint(assigned) and mentioned.isdisjoint(targets) and is_alone and not has_options
+        if state and is_brief and can_move and isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign):
+            found.append(statement)
+        else:
+            mentioned |= names
+            assigned |= targets
+    return found
+
+
+def assigned_by(statements: Iterable[ast.stmt]) -> set[str]:
+    """Return the variables that some lines assign."""
+    parts = (part for statement in statements for part in ast.walk(statement))
+    return {part.id for part in parts if isinstance(part, ast.Name) and isinstance(part.ctx, ast.Store)}
+
+
+def advanced(statement: ast.AST, variables: Mapping[str, object]) -> set[str]:
+    """Return the variables from which a statement may take a next value."""
+    found = {name for name in names_in(statement) if _has_position(variables.get(name))}
+    for part in ast.walk(statement):
+        match part:
+            case ast.Call(func=ast.Attribute(value=ast.Name(id=name), attr=method)) if method in _TAKES_ONE:
+                if isinstance(variables.get(name), list | dict | set | deque):
+                    found.add(name)
+            case ast.AugAssign(target=ast.Name(id=name)) if isinstance(variables.get(name), Number):
+                found.add(name)
+            case ast.Assign(targets=[ast.Name(id=name)], value=value) if isinstance(variables.get(name), Number):
+                found.update({name}.intersection(names_in(value)))
+    return found
+
+
+def _is_builtin(name: str, variables: Mapping[str, object]) -> bool:
+    return name not in variables and hasattr(builtins, name)
+
+
+def _has_position(value: object) -> bool:
+    kinds = {(kind.__module__.partition(".")[0], kind.__name__) for kind in type(value).__mro__}
+    return isinstance(value, Iterator) or (bool(kinds & _GENERATORS) and ("random", "SystemRandom") not in kinds)
