@@ -107,16 +107,20 @@ def pytest_fixture_setup(fixturedef: Any, request: pytest.FixtureRequest) -> Gen
 
 @pytest.hookimpl(wrapper=True, tryfirst=True)
 def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
-    """Close the context of an async test on the loop of the test, and record the tasks that the test leaves there."""
+    """Close the context of an async test on its loop, record the tasks that it leaves, and report unseen errors."""
     watch = item.stash.get(_watch, None)
     if watch is None:
         return (yield)
+    from .unseen import UnseenErrors
+
+    unseen = UnseenErrors()
     test = item.obj if isinstance(item, pytest.Function) else None
     if isinstance(item, pytest.Function) and inspect.iscoroutinefunction(test):
         owned = item.stash[_context] if _context in item.stash else nullcontext()
-        item.obj = watch.watching(test, owned)
+        item.obj = unseen.following_loop(watch.watching(test, owned))
     try:
-        return (yield)
+        with unseen.following_calls():
+            result = yield
     except KeyboardInterrupt, pytest.exit.Exception:
         # Interrupted tests have no time to clean up, so leaks are not reported.
         del item.stash[_watch]
@@ -126,10 +130,15 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
             error.add_note(f"the test awaits at {place}")
         if _context in item.stash:
             _note_dead_tasks(item.stash[_context], error)
+        for text in unseen.found():
+            error.add_note(text)
         raise
     finally:
         if isinstance(item, pytest.Function):
             item.obj = test
+    if found := unseen.found():
+        _complain(item, "\n".join(["the test has not looked at these errors:", *found]))
+    return result
 
 
 # --- fixtures -------------------------------------------------------------------------------------------------------
@@ -138,22 +147,14 @@ def pytest_runtest_call(item: pytest.Item) -> Generator[None, Any, Any]:
 @pytest.fixture
 def no_leaks(request: pytest.FixtureRequest) -> Iterator[None]:
     """Fail the test if it leaks a server, client, task, thread or socket. Most other fixtures include this one."""
-    from .leaks import LeakWarning, Watch
+    from .leaks import Watch
 
-    marker = request.node.get_closest_marker("mpreg_leaks")
-    level = marker.args[0] if marker is not None and marker.args else request.config.getini("mpreg_leaks")
-    _check_level(level)
+    level = _level_of(request.node)
     # Even without leak detection, contexts must be closed on the loop of the test.
     watch = request.node.stash[_watch] = Watch(request.config.stash.setdefault(_wider, {}).values())
     yield
-    complains = level != "off" and _watch in request.node.stash
-    left = watch.left() if complains else []
-    if left:
-        message = "the test leaked:\n" + "\n".join(f"- {line}" for line in left)
-        message += '\nTo allow this, use @pytest.mark.mpreg_leaks("off"), or mpreg_leaks = off in the configuration.'
-        if level == "error":
-            pytest.fail(message, pytrace=False)
-        warnings.warn(LeakWarning(f"{request.node.nodeid}: {message}"), stacklevel=1)
+    if level != "off" and _watch in request.node.stash and (left := watch.left()):
+        _complain(request.node, "the test leaked:\n" + "\n".join(f"- {line}" for line in left))
 
 
 @pytest.fixture
@@ -280,6 +281,23 @@ def virtual_clock() -> VirtualClock:
 
 
 # --- helpers --------------------------------------------------------------------------------------------------------
+
+
+def _level_of(item: pytest.Item) -> object:
+    marker = item.get_closest_marker("mpreg_leaks")
+    level = marker.args[0] if marker is not None and marker.args else item.config.getini("mpreg_leaks")
+    _check_level(level)
+    return level
+
+
+def _complain(item: pytest.Item, message: str) -> None:
+    from .leaks import LeakWarning
+
+    message += '\nTo allow this, use @pytest.mark.mpreg_leaks("off"), or mpreg_leaks = off in the configuration.'
+    if (level := _level_of(item)) == "error":
+        pytest.fail(message, pytrace=False)
+    if level == "warn":
+        warnings.warn(LeakWarning(f"{item.nodeid}: {message}"), stacklevel=1)
 
 
 def _note_dead_tasks(context: AsyncTestContext, error: BaseException) -> None:

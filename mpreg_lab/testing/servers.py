@@ -10,8 +10,8 @@ from __future__ import annotations
 import asyncio
 import threading
 from collections.abc import Callable, Iterable, Mapping
-from concurrent.futures import Future
-from contextlib import AsyncExitStack, ExitStack
+from concurrent.futures import CancelledError, Future
+from contextlib import AsyncExitStack, ExitStack, suppress
 from itertools import chain, count
 from types import NoneType, SimpleNamespace
 from typing import TYPE_CHECKING, Any, Self, TypeVar
@@ -223,7 +223,8 @@ class Server:
         """
         ended = self._begin()
         try:
-            await result_of(self._ready)
+            with suppress(CancelledError):  # It was shut down before it was ready.
+                await result_of(self._ready)
             await result_of(ended)
         finally:
             await self.stop()

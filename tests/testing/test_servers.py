@@ -181,6 +181,7 @@ async def test_a_server_that_waits_for_a_peer_can_be_shut_down_at_any_time():
                 task.cancel()
             async with asyncio.timeout(30):
                 await asyncio.wait((task,))
+            assert task.cancelled() or task.result() is None
 
 
 def test_a_running_server_cannot_be_started_again():

@@ -37,6 +37,9 @@ E = TypeVar("E", bound=BaseException)
 
 CALLBACK_THREAD = "mpreg-callback"
 
+new_future_listeners: list[Callable[[CallFuture[Any]], object]] = []
+"""Each gets every new future, on the thread that submits it."""
+
 
 class CallFuture(Future[Result]):
     """The future result of a call, as returned by `cluster.submit(function, ...)`.
@@ -72,6 +75,8 @@ class CallFuture(Future[Result]):
         self.error_seen = False
         """Whether `result` or `exception` has raised or returned the exception of the call."""
         cancel_with_step(self)
+        for listener in new_future_listeners:
+            listener(self)
 
     @hide_internal_frames
     def result(self, timeout: float | None = None) -> Result:
