@@ -10,8 +10,8 @@ from mpreg_lab.workflow.record import FaultKind, RunStatus
 
 from .plan import MOST_IN_FLIGHT, Limit
 from .search import bounds
-from .statistics import NOT_SENT, RANKS, LevelFigures, Measurement
-from .verdict import Bottleneck, bottleneck, names_text
+from .statistics import ENOUGH_LATENCIES, NOT_SENT, RANKS, UNSETTLED, LevelFigures, Measurement
+from .verdict import Bottleneck, names_text, verdict_of
 
 _LEVELS_OFF = 0.9
 """Throughput levels off at the first level that reaches this share of the best."""
@@ -23,7 +23,7 @@ def finding(measured: Measurement) -> str:
     """Return the result in a few sentences: throughput, the bottleneck and the limits. Many failures come first."""
     if not measured.levels:
         return measured.ending
-    found = bottleneck(measured.busiest)
+    found = verdict_of(measured)
     is_answered = any(each.calls > each.errors for each in measured.levels)
     cause = found.text if found is not None and is_answered else ""
     figures = [_capacity(measured) if measured.plan.searches else _throughput(measured), cause]
@@ -94,6 +94,8 @@ def _kept_up(measured: Measurement) -> str:
     behind = min((each for each in levels if each.level not in kept), key=lambda each: each.level.amount, default=None)
     if behind is None:
         return f"Throughput keeps up with {max(kept, key=lambda level: level.amount)}."
+    if behind.is_too_short:
+        return _too_short(behind)
     if behind.calls_per_s < _REACHED * behind.level.amount or not behind.growth_per_s:
         shortfall = f"reaches only {per_second(behind.calls_per_s)} of {behind.level}"
     else:
@@ -107,6 +109,11 @@ def _kept_up(measured: Measurement) -> str:
     return text
 
 
+def _too_short(figures: LevelFigures) -> str:
+    seconds = math.ceil(ENOUGH_LATENCIES * figures.mean_s)
+    return f"The level with {figures.level} is too short to tell whether it is kept. Give it {seconds} seconds."
+
+
 def probe_text(measured: Measurement, figures: LevelFigures) -> str:
     """Return whether a level meets the limits, and else what it misses. Empty while that is open."""
     if not figures.is_complete:
@@ -116,7 +123,9 @@ def probe_text(measured: Measurement, figures: LevelFigures) -> str:
         if figures.passes(measured.plan.limits):
             return "✓"
         if not figures.is_kept:
-            missed.insert(0, "failures" if figures.has_many_failures else "overload")
+            missed.insert(
+                0, "failures" if figures.has_many_failures else "too short" if figures.is_too_short else "overload"
+            )
     return f"✕ {listed(missed, 2)}" if missed else "✓"
 
 
@@ -125,6 +134,10 @@ def _capacity(measured: Measurement) -> str:
     low, high = bounds(plan, measured.levels)
     wanted = " and ".join(limit.text for limit in plan.limits if limit.figure != "calls_per_s")
     within = f" within {wanted}" if wanted else ""
+    if measured.ending == UNSETTLED:
+        return ""
+    if short := [each for each in measured.levels if each.level.amount == high and each.is_too_short]:
+        return f"The capacity{within} is at least {low:,g} per second. " * bool(low) + _too_short(short[0])
     if not low:
         return "" if high is None else f"No rate is kept{within}, not even {high:,g} per second."
     if high is None or measured.status is not RunStatus.DONE or measured.ending:

@@ -35,8 +35,19 @@ from .machine import MachineGauge, Reading
 from .marks import Marks
 from .plan import FIRST_TRIES, MOST_IN_FLIGHT, MOST_REQUESTS, Level, LoadPlan, requests_at
 from .requests import Request, Sender, Task
-from .search import next_probe, probe_seconds
-from .statistics import NOT_SENT, OK, TIMEOUT, Example, LevelFigures, LevelTally, Measurement, Requests, Series
+from .search import is_settled, next_probe, probe_seconds
+from .statistics import (
+    NOT_SENT,
+    OK,
+    TIMEOUT,
+    UNSETTLED,
+    Example,
+    LevelFigures,
+    LevelTally,
+    Measurement,
+    Requests,
+    Series,
+)
 
 _FIRST_TRIES_S = 10.0
 """The test also ends if its first requests fail for so long."""
@@ -283,6 +294,7 @@ class LoadTest:
         plan = self._plan
         while plan.searches and self._end_of_data is None:
             if (probe := next_probe(plan, self._levels[0], guess_per_s, self._fastest_s)) is None:
+                self._ending = self._ending or ("" if is_settled(plan, self._levels[0]) else UNSETTLED)
                 return
             yield probe, probe_seconds(plan, probe, self._fastest_s)
         for level in plan.levels:

@@ -18,7 +18,7 @@ from . import files, reports
 from .charts import both_svg, comparison_svg
 from .findings import finding
 from .statistics import Measurement, Requests
-from .verdict import Bottleneck, bottleneck
+from .verdict import Bottleneck, verdict_of
 
 if TYPE_CHECKING:
     from matplotlib.figure import Figure
@@ -45,7 +45,7 @@ class LoadResult:
     @property
     def bottleneck(self) -> Bottleneck | None:
         """What holds up the requests at the highest level, or just above the capacity. None: nothing was measured."""
-        return bottleneck(self._measured.busiest)
+        return verdict_of(self._measured)
 
     @property
     def capacity(self) -> float | None:

@@ -1,4 +1,7 @@
-"""The search for the highest rate that a cluster keeps within the limits: it doubles the rate, then bisects."""
+"""The search for the highest rate that a cluster keeps within the limits: it doubles the rate, then bisects.
+
+Its last probe tries the result again, because a cluster can become slower during the search.
+"""
 
 from __future__ import annotations
 
@@ -6,7 +9,7 @@ import math
 from collections.abc import Sequence
 
 from .plan import LONGEST_S, MOST_LEVELS, MOST_RATE, Level, LoadPlan
-from .statistics import LevelFigures
+from .statistics import LevelFigures, passing
 
 PRECISION = 1.05
 """The search ends when a rate that passes and one that fails are this close. Measuring adds its own error."""
@@ -28,19 +31,26 @@ def next_probe(plan: LoadPlan, probes: Sequence[LevelFigures], guess_per_s: floa
     """
     if not probes:
         return _probe(guess_per_s / 2)
-    if len(probes) >= MOST_LEVELS or probes[-1].began_s + 2 * probes[-1].seconds > LONGEST_S:
+    left = min(MOST_LEVELS - len(probes), (LONGEST_S - probes[-1].began_s) // probes[-1].seconds - 1)
+    if left <= 0:
         return None
     low, high = bounds(plan, probes)
-    if high is None:
-        return _probe(2 * low) if low < MOST_RATE else None
     if not low:
-        return _probe(high / 2) if high > min(_LOWEST_RATE, _IDLE / max(fastest_s, 1e-9)) else None
-    return _probe(math.sqrt(low * high)) if high > PRECISION * low else None
+        return _probe(high / 2) if high and high > min(_LOWEST_RATE, _IDLE / max(fastest_s, 1e-9)) else None
+    if left > 1 and (low < MOST_RATE if high is None else high > PRECISION * low):
+        return _probe(2 * low if high is None else math.sqrt(low * high))
+    return None if is_settled(plan, probes) else Level(rate=low)
+
+
+def is_settled(plan: LoadPlan, probes: Sequence[LevelFigures]) -> bool:
+    """Whether the last probe has the highest rate that has passed, or none has."""
+    low, _ = bounds(plan, probes)
+    return not low or probes[-1].level.amount == low
 
 
 def bounds(plan: LoadPlan, probes: Sequence[LevelFigures]) -> tuple[float, float | None]:
     """Return the highest rate that has passed, or 0, and the lowest that has failed above it, or None."""
-    low = max((each.level.amount for each in probes if each.passes(plan.limits)), default=0.0)
+    low = max((each.level.amount for each in passing(plan, probes)), default=0.0)
     return low, min(
         (each.level.amount for each in probes if each.is_complete and each.level.amount > low), default=None
     )

@@ -20,6 +20,7 @@ from mpreg_lab.workflow.record import FaultNote, RunRecord, RunStatus
 
 from .account import Account, Ledger, Parts
 from .plan import Level, Limit, LoadPlan
+from .resources import resources_of
 
 OK, TIMEOUT, NOT_SENT, OTHER_ERRORS = "ok", "timeout", "not sent", "other errors"
 """The outcomes of requests, besides the names of exceptions."""
@@ -34,6 +35,10 @@ _KEEPS_UP = 0.95
 _SLOW_WORK = 0.5
 _HARDLY_QUEUED = 0.25
 """Answers that take a large part of a level arrive after it. Without a queue, a lower throughput is no overload."""
+_LEAST_LATENCIES, ENOUGH_LATENCIES = 2, 10
+"""A level must last so many times as long as a request, and should last so many."""
+_REFUTES = 1.1
+UNSETTLED = "The search has found no rate that is kept when it is tried again, so the capacity is unknown."
 _PARTS_OF_LEVEL = 6
 _GROWTH = 0.01
 _GROWN_REQUESTS = 2
@@ -201,10 +206,23 @@ class LevelFigures(msgspec.Struct, frozen=True):
 
     @property
     def is_kept(self) -> bool:
-        """Whether the cluster has kept up with the rate of the level."""
+        """Whether the level shows that the cluster keeps up with its rate."""
+        return self._seems_kept and not self.is_too_short
+
+    @property
+    def is_too_short(self) -> bool:
+        """Whether it seems kept, but has ended before a backlog could show."""
+        return self._seems_kept and 0 < self.seconds < _LEAST_LATENCIES * self.mean_s
+
+    @property
+    def _seems_kept(self) -> bool:
         rate = self.level.rate or 0.0
         if self.growth_per_s or self.has_many_failures:
             return False
+        if rate and (account := self.account) is not None:
+            queues = [each for each in resources_of(account) if each.queued_s > _GROWTH * account.parts.total_s]
+            if any(each.needed_s > self.calls / rate + 1e-6 for each in queues):
+                return False
         if self.calls_per_s >= _KEEPS_UP * rate:
             return True
         if self.account is None or self.is_generator_limited or self.calls_per_s < _SLOW_WORK * rate:
@@ -229,6 +247,19 @@ class LevelFigures(msgspec.Struct, frozen=True):
 
     def missed(self, limits: Iterable[Limit]) -> list[Limit]:
         return [limit for limit in limits if not limit.holds_for(self.value_for(limit), self.level)]
+
+
+def passing(plan: LoadPlan, levels: Sequence[LevelFigures]) -> list[LevelFigures]:
+    """Return the levels whose rates were kept within the limits. In a search, a later probe can refute that."""
+    found: list[LevelFigures] = []
+    for each in levels:
+        if each.level.rate and each.passes(plan.limits):
+            found.append(each)
+        elif plan.searches and each.is_complete and any(old.level.amount >= each.level.amount for old in found):
+            # The cluster has become slower, so what it has answered now also bounds the lower rates.
+            most = math.inf if each.has_many_failures else _REFUTES * each.calls_per_s
+            found = [old for old in found if old.level.amount < min(each.level.amount, most)]
+    return found
 
 
 class LevelTally:
@@ -481,8 +512,8 @@ class Measurement(msgspec.Struct, frozen=True):
     @property
     def best(self) -> LevelFigures | None:
         """The level with the highest rate that was kept within the limits. None: there is none."""
-        passing = [each for each in self.levels if each.level.rate and each.passes(self.plan.limits)]
-        return max(passing, key=lambda each: each.level.amount, default=None)
+        found = [] if self.ending == UNSETTLED else passing(self.plan, self.levels)
+        return max(reversed(found), key=lambda each: each.level.amount, default=None)
 
     @property
     def judged(self) -> tuple[LevelFigures, ...]:

@@ -3,30 +3,47 @@
 The busiest resource bounds the throughput (Denning and Buzen, "The operational analysis of queueing network models",
 1978). So if requests queue, utilisation names the resource, and not the longest queue. What fills that resource then
 names the cause: slots that a dead node has taken away, or that failed attempts use up, are not simply too few.
-Without a queue, the cause is what callers wait for most.
+Without a queue, the cause is what callers wait for most. `trends.py` adds what only several levels can show.
 """
 
 from __future__ import annotations
 
 import math
 from collections.abc import Iterable, Iterator, Sequence
-from statistics import median
-from typing import Literal, NamedTuple
+from typing import Literal
 
 import msgspec
+from msgspec.structs import replace
 
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.view.formats.style import counted, duration, line, listed
 
-from .account import Account, NodeFacts, StepAccount, Times
-from .statistics import LevelFigures
+from .account import Account, NodeFacts, Times
+from .odd_nodes import SlowNodes, failing_nodes, slow_nodes
+from .resources import Resource, resources_of
+from .statistics import LevelFigures, Measurement
+from .trends import Trends, trends_of
 
 Cause = Literal[
-    "slots", "limit", "rate", "retries", "link", "node", "gil", "processors", "function", "generator", "none"
+    "slots",
+    "limit",
+    "rate",
+    "retries",
+    "link",
+    "node",
+    "lock",
+    "loop",
+    "drift",
+    "gil",
+    "processors",
+    "function",
+    "generator",
+    "none",
 ]
 
 _DOMINATES = 0.5
 _SATURATED = 0.8
+_AS_FULL = 0.9
 _QUEUES = 0.1
 """A saturated resource is the bottleneck if callers spend this share of their time in its queue."""
 _AFTER_OUTAGE = 0.25
@@ -37,10 +54,6 @@ _WASTED = 0.35
 """Failed attempts are the cause if they take this share of a saturated resource."""
 _LOST_TIME = 0.2
 """Without a queue, a node is the cause if it costs callers this share of their time."""
-_SLOW_NODE = 1.5
-_SLOW_NODE_STEPS = 4
-_SLOW_NODE_ERRORS = 4.0
-"""A slow node takes that many times as long as the others, with enough steps, and by so many standard errors."""
 _COMPUTES = 0.05
 """Steps that spend a smaller share of their time on a processor are not held up by processors or the GIL."""
 _STRETCHED = 1.5
@@ -59,8 +72,8 @@ class Bottleneck(msgspec.Struct, frozen=True):
     """What holds up the requests of a load test.
 
     Attributes:
-        cause: "slots", "limit", "rate", "retries", "link", "node", "gil", "processors", "function" or "generator".
-            It is "none" if no cause dominates.
+        cause: "slots", "limit", "rate", "retries", "link", "node", "lock", "loop", "drift", "gil", "processors",
+            "function" or "generator". It is "none" if no cause dominates.
         text: The evidence and the remedy, in a sentence or two.
         step: The variable of the step in the cell, or its name in the workflow. None: the cause has no step.
         function: The function of that step.
@@ -69,6 +82,7 @@ class Bottleneck(msgspec.Struct, frozen=True):
             the callers' time or of the capacity the cause has taken. From 0 to 1.
         callers: The number of callers in the level that it is about. None: that has a rate.
         rate: The rate of that level. None: it has callers.
+        others: Further causes that would remain without this one. `text` names them too.
     """
 
     cause: Cause
@@ -79,36 +93,27 @@ class Bottleneck(msgspec.Struct, frozen=True):
     share: float = 0.0
     callers: int | None = None
     rate: float | None = None
+    others: tuple[Bottleneck, ...] = ()
 
     __dir__ = public_dir
 
 
-class _Resource(NamedTuple):
-    """Slots, a limit or a rate, with the steps that use it and the time that callers have waited for it."""
-
-    kind: Literal["slots", "limit", "rate"]
-    steps: list[str]
-    nodes: list[NodeFacts]
-    busy: float
-    queued_s: float
+def verdict_of(measured: Measurement) -> Bottleneck | None:
+    """Return the bottleneck of a test. None: nothing is known about the time of its requests."""
+    busiest = measured.busiest
+    return None if busiest is None or busiest.account is None else bottleneck(busiest, trends_of(measured, busiest))
 
 
-class _SlowNode(NamedTuple):
-    """`excess_s` is the time that its steps would have saved on the others, and `travel_s` the transit in that."""
-
-    step: str
-    node: str
-    factor: float
-    excess_s: float
-    travel_s: float
-
-
-def bottleneck(figures: LevelFigures | None) -> Bottleneck | None:
+def bottleneck(figures: LevelFigures | None, trends: Trends = Trends()) -> Bottleneck | None:  # noqa: B008  # A tuple.
     """Return the bottleneck of a level. None: nothing is known about the time of its requests."""
     if figures is None or figures.account is None or not figures.account.parts.total_s:
         return None
-    found = _Judge(figures.account).verdict(is_generator_limited=figures.is_generator_limited)
-    return msgspec.structs.replace(found, callers=figures.level.callers, rate=figures.level.rate)
+    level = figures.level
+    first, *others = [
+        replace(each, callers=level.callers, rate=level.rate)
+        for each in _Judge(figures.account, trends).causes(is_generator_limited=figures.is_generator_limited)
+    ]
+    return replace(first, text=" Also: ".join([first.text, *(each.text for each in others)]), others=tuple(others))
 
 
 def names_text(nodes: Iterable[str]) -> str:
@@ -117,21 +122,39 @@ def names_text(nodes: Iterable[str]) -> str:
 
 
 class _Judge:
-    def __init__(self, account: Account) -> None:
-        self._account = account
+    def __init__(self, account: Account, trends: Trends) -> None:
+        self._account, self._trends = account, trends
+        self._resources = list(resources_of(account))
         self._steps = account.steps
         self._totals = {name: step.total for name, step in account.steps.items()}
         self._parts = account.parts
         self._total_s = self._parts.total_s
         self._down = {node.name for node in account.nodes if node.down_s > 0}
 
-    def verdict(self, *, is_generator_limited: bool) -> Bottleneck:
+    def causes(self, *, is_generator_limited: bool) -> list[Bottleneck]:
+        """Return the main cause, and then those that would remain without it."""
         full = self._full_resource()
+        main = self._main_cause(full, is_generator_limited=is_generator_limited)
+        found = [each for each in (self._failing(), self._drifting()) if each is not None]
+        if main.cause in ("gil", "processors"):  # Other programs make the times drift too.
+            found = [each for each in found if each.cause != "drift"]
+        # Quick failures also fill retries, and leave other nodes little to do.
+        if not found or main.cause not in ("function", "retries", "generator", "none"):
+            found.append(main)
+        if full is not None and main.cause in ("slots", "limit", "rate", "lock"):
+            found += self._just_as_full(full)
+        return found
+
+    def _main_cause(self, full: Resource | None, *, is_generator_limited: bool) -> Bottleneck:
+        if (found := self._blocked_loop()) is not None:
+            return found
         is_idle_wait = full is not None and not _computes(self._sum(full.steps))
         if not is_idle_wait and (found := self._machine()) is not None:
             return found
         if is_generator_limited:
             return Bottleneck("generator", "Here, the load generator was the limit, so the cluster may take more.")
+        if not self._down and (found := self._crowded(full)) is not None:
+            return found
         # More slots would not shorten a pause before a retry, or the way to the cluster.
         is_elsewhere = max(self._parts.retries_s, self._parts.travel_s) >= _DOMINATES * self._total_s
         if full is not None and not is_elsewhere:
@@ -157,9 +180,9 @@ class _Judge:
 
     # --- with a queue ---
 
-    def _full_resource(self) -> _Resource | None:
+    def _full_resource(self) -> Resource | None:
         """Return the busiest resource for which requests wait. None: they hardly queue."""
-        resources = [each for each in self._resources() if each.queued_s >= _QUEUES * self._total_s]
+        resources = [each for each in self._resources if each.queued_s >= _QUEUES * self._total_s]
         if saturated := [each for each in resources if each.busy >= _SATURATED]:
             # A limit that is as full as its slots would be just as full with more of them.
             return max(saturated, key=lambda each: each.busy + 0.05 * (each.kind != "slots"))
@@ -167,55 +190,24 @@ class _Judge:
         long = [each for each in resources if each.queued_s >= self._least_queue(each) * self._total_s]
         return max(long, key=lambda each: (self._lacks_node(each), each.kind != "slots", each.busy), default=None)
 
-    def _lacks_node(self, resource: _Resource) -> bool:
+    def _just_as_full(self, full: Resource) -> Iterator[Bottleneck]:
+        """Yield the resources of other steps that allow no more. Behind the first one, they have no queue."""
+        for each in self._resources:
+            shares_slots = each.kind == full.kind == "slots" and any(node in full.nodes for node in each.nodes)
+            is_full = each.busy >= _SATURATED and each.needed_s >= _AS_FULL * full.needed_s
+            if is_full and set(each.steps).isdisjoint(full.steps) and not shares_slots:
+                step = max(each.steps, key=lambda name: self._totals[name].held_s)
+                demands = self._steps[step].demands
+                what = {"slots": "slots", "limit": demands.limit_text, "rate": demands.rate_text}[each.kind]
+                yield self._at(each.kind, f"{self._name(step)} is just as short of its {what}.", step, each.busy)
+
+    def _lacks_node(self, resource: Resource) -> bool:
         return resource.kind == "slots" and any(node.down_s for node in resource.nodes)
 
-    def _least_queue(self, resource: _Resource) -> float:
+    def _least_queue(self, resource: Resource) -> float:
         return _AFTER_OUTAGE if self._lacks_node(resource) else _DOMINATES
 
-    def _resources(self) -> Iterator[_Resource]:
-        account = self._account
-        pools = {name: self._pool(step) for name, step in self._steps.items()}
-        groups: dict[tuple[str, object], list[str]] = {}
-        for name, step in self._steps.items():
-            demands = step.demands
-            keys = {
-                "slots": tuple([node.name for node in pools[name]]) if demands.takes_slot else None,
-                "limit": demands.limit_key if demands.limit else None,
-                "rate": demands.rate_key if demands.starts_per_s else None,
-            }
-            for kind, key in keys.items():
-                if key is not None:
-                    groups.setdefault((kind, key), []).append(name)
-        for (kind, _), names in groups.items():
-            total, nodes, demands = self._sum(names), pools[names[0]], self._steps[names[0]].demands
-            if kind == "slots":
-                yield _Resource("slots", names, nodes, account.busy_share(nodes), total.path_queued_s)
-            elif kind == "limit":
-                up_s = sum(account.slot_s(node) / node.slots for node in nodes)
-                reached_s = account.reached_s([self._steps[name] for name in names])
-                offered_s = demands.limit * (up_s if demands.is_limit_per_node and up_s else reached_s)
-                yield _Resource("limit", names, nodes, min(1.0, total.held_s / offered_s), total.path_queued_s)
-            else:
-                unsent = sum(self._steps[name].nodes.get("", Times()).steps for name in names)
-                starts = total.steps - unsent + total.failed_attempts
-                busy = starts / (demands.starts_per_s * account.elapsed_s)
-                yield _Resource("rate", names, nodes, min(1.0, busy), total.path_queued_s)
-
-    def _pool(self, step: StepAccount) -> list[NodeFacts]:
-        """Return the nodes that have run a step, and those that could have done so if they had not been down."""
-        demands = step.demands
-        fitting = [
-            node
-            for node in self._account.nodes
-            if set(demands.resources) <= set(node.resources) and demands.node in ("", node.name)
-        ]
-        # A node that was dead when the function was sent lacks it, but would receive it.
-        is_placed = len({step.function in node.functions for node in fitting if not node.down_s}) > 1
-        missed = [node for node in fitting if node.down_s and (step.function in node.functions or not is_placed)]
-        return [node for node in self._account.nodes if node.name in step.nodes or node in missed]
-
-    def _what_fills(self, resource: _Resource) -> Bottleneck:
+    def _what_fills(self, resource: Resource) -> Bottleneck:
         names = resource.steps
         if resource.kind == "slots":
             # A brief step can be the one in the queue, while another has the slots of its nodes.
@@ -247,7 +239,7 @@ class _Judge:
             return self._retries(max(names, key=lambda name: self._totals[name].failed_s), wasted)
         return self._too_small(resource, step)
 
-    def _too_small(self, resource: _Resource, step: str) -> Bottleneck:
+    def _too_small(self, resource: Resource, step: str) -> Bottleneck:
         demands = self._steps[step].demands
         if resource.kind != "slots":
             option = demands.limit_text if resource.kind == "limit" else demands.rate_text
@@ -256,6 +248,8 @@ class _Judge:
                 text = f"Requests wait for the {option} of {self._name(step)}. Raise it, or add nodes."
         elif resource.busy >= _SATURATED:
             text = f"Requests wait for {self._place(step)}. The slots are {resource.busy:.0%} busy: add slots or nodes."
+            if not self._trends.has_calm_level and sum(node.slots for node in resource.nodes) > 1:
+                text += " A lock inside it would look the same: a lower level tells them apart."
         else:
             text = (
                 f"Requests wait for {self._place(step)}. On average the slots are only {resource.busy:.0%} busy with "
@@ -286,33 +280,82 @@ class _Judge:
         nodes = [node for node in self._account.nodes if lost_s.get((step, node.name), 0.0) > 0]
         return self._outage(step, nodes, sum(lost_s.values()) / self._total_s)
 
-    def _slow_node(self, steps: Iterable[str]) -> _SlowNode | None:
-        """Return the node that costs most by being slower than the others with the same step."""
-        found = []
-        for name in steps:
-            nodes = {node: times for node, times in self._steps[name].nodes.items() if times.done}
-            for node, own in nodes.items():
-                others = [times for other, times in nodes.items() if other != node and times.done >= _SLOW_NODE_STEPS]
-                if not others or own.done < (1 if node in self._down else _SLOW_NODE_STEPS):
-                    continue
-                own_s, others_s = own.done_s / own.done, median(each.done_s / each.done for each in others)
-                error_s = math.sqrt(_variance_of_mean(own) + _variance_of_mean(Times.summed(others)))
-                is_clear = own_s - others_s >= _SLOW_NODE_ERRORS * error_s or node in self._down
-                if own_s >= _SLOW_NODE * others_s > 0 and is_clear:
-                    travel_s = own.done_travel_s - own.done * median(each.done_travel_s / each.done for each in others)
-                    found.append(_SlowNode(name, node, own_s / others_s, own.done * (own_s - others_s), travel_s))
+    def _slow_node(self, steps: Iterable[str]) -> SlowNodes | None:
+        """Return the nodes that cost most by being slower than the others with the same step."""
+        found = filter(None, (slow_nodes(name, self._steps[name], self._down) for name in steps))
         return max(found, key=lambda each: each.excess_s, default=None)
 
-    def _slow(self, slow: _SlowNode, share: float) -> Bottleneck:
-        if slow.node in self._down:
-            return self._outage(slow.step, [node for node in self._account.nodes if node.name == slow.node], share)
+    def _slow(self, slow: SlowNodes, share: float) -> Bottleneck:
+        if down := [node for node in self._account.nodes if node.name in slow.nodes and node.down_s]:
+            return self._outage(slow.step, down, share)
         if slow.travel_s >= _DOMINATES * slow.excess_s:
-            return self._link(slow.step, share, slow.node)
+            return self._link(slow.step, share, slow.nodes)
+        are, them = ("is", "it") if len(slow.nodes) == 1 else ("are", "them")
         text = (
-            f"{line(slow.node, 30)} is slow: {self._name(slow.step)} takes {slow.factor:.1f} times as long there as "
-            "on the other nodes. Repair or replace it."
+            f"{names_text(slow.nodes)} {are} slow: {self._name(slow.step)} takes {slow.factor:.1f} times as long there "
+            f"as on the other nodes. Repair or replace {them}."
         )
-        return self._at("node", text, slow.step, share, [slow.node])
+        return self._at("node", text, slow.step, share, slow.nodes)
+
+    def _failing(self) -> Bottleneck | None:
+        found = filter(None, (failing_nodes(name, step, self._down) for name, step in self._steps.items()))
+        if (worst := max(found, key=lambda each: each.of_all, default=None)) is None:
+            return None
+        text = (
+            f"{worst.share:.0%} of the calls of {self._name(worst.step)} fail on {names_text(worst.nodes)}, far more "
+            f"than on the other nodes. Repair or replace {'it' if len(worst.nodes) == 1 else 'them'}."
+        )
+        return self._at("node", text, worst.step, worst.of_all, worst.nodes)
+
+    # --- inside a function ---
+
+    def _drifting(self) -> Bottleneck | None:
+        if (drift := self._trends.drift) == 1:
+            return None
+        step = max(self._totals, key=lambda name: self._totals[name].path_ran_s)
+        text = (
+            f"{self._name(step)} slows down under the same load, to about {drift:.1f} times its first time. "
+            "Look for something that grows, such as a table, a file or its memory."
+        )
+        return self._at("drift", text, step, 1 - 1 / drift)
+
+    def _crowded(self, full: Resource | None) -> Bottleneck | None:
+        """Blame a step whose calls wait for each other, if that fills the resource or takes much of the latency."""
+        if (crowding := self._trends.crowding) is None:
+            return None
+        step, calm, calm_s, busy_s = crowding
+        total, share = self._totals[step], 1 - calm_s / busy_s
+        is_filling = full is not None and step in full.steps and total.ran_s >= _DOMINATES * self._sum(full.steps).ran_s
+        is_long = share * total.path_ran_s >= _LOST_TIME * self._total_s
+        # One that computes may share processors, which cannot be seen on other machines.
+        if not (is_filling or is_long) or _DOMINATES * calm_s * total.steps <= total.cpu_s <= _FULL * total.ran_s:
+            return None
+        text = (
+            f"The calls of {self._name(step)} wait for each other inside it: they take {duration(busy_s)}, but "
+            f"{duration(calm_s)} with {calm.level}. Look for a lock, a pool or a service that they share. "
+            "More slots would not help."
+        )
+        return self._at("lock", text, step, share)
+
+    def _blocked_loop(self) -> Bottleneck | None:
+        """Blame an async step that has a queue although nothing limits it, and whose calls do not overlap."""
+        for name, step in self._steps.items():
+            demands, total = step.demands, self._totals[name]
+            if demands.takes_slot or demands.limit or demands.starts_per_s:
+                continue
+            # Nodes on threads share their loop.
+            loops = len(
+                {"" if node.shares_process else node.name for node in self._account.nodes if node.name in step.nodes}
+            )
+            used = total.ran_s / self._account.elapsed_s / max(1, loops)
+            has_queue = total.path_queued_s >= _AFTER_OUTAGE * self._total_s
+            if has_queue and _SATURATED <= used <= _ONE_PROCESSOR[1] and total.ran_s >= _DISTANT_S * total.steps:
+                text = (
+                    f"{self._name(name)} blocks its event loop, so its calls run one by one. "
+                    "Await its slow calls, or define it without async."
+                )
+                return self._at("loop", text, name, used)
+        return None
 
     # --- without a queue ---
 
@@ -322,7 +365,7 @@ class _Judge:
             return self._retries(max(totals, key=lambda name: totals[name].path_retries_s), parts.retries_s / total_s)
         if (slow := self._slow_node(self._steps)) is not None:
             # Only some items of a fan-out are on the path.
-            times = self._steps[slow.step].nodes[slow.node]
+            times = Times.summed([self._steps[slow.step].nodes[node] for node in slow.nodes])
             lost_s = (times.path_ran_s + times.path_travel_s) * (1 - 1 / slow.factor)
             if lost_s >= _LOST_TIME * total_s and self._account.outside_s < _DOMINATES * total_s:
                 return self._slow(slow, lost_s / total_s)
@@ -350,13 +393,11 @@ class _Judge:
         )
         return self._at("retries", text, step, share)
 
-    def _link(self, step: str, share: float, node: str = "") -> Bottleneck:
+    def _link(self, step: str, share: float, far: Sequence[str] = ()) -> Bottleneck:
         nodes = self._steps[step].nodes
-        if not node:
+        if not far:
             longest_s = max(times.travel_s / max(1, times.steps) for times in nodes.values())
             far = [name for name, times in nodes.items() if name and times.travel_s >= longest_s * times.steps / 2]
-        else:
-            far = [node]
         total = Times.summed([nodes[name] for name in far])
         text = (
             f"Requests lose most time in transit to and from {self._name(step)} on {names_text(far)}, "
@@ -435,7 +476,3 @@ class _Judge:
 
 def _computes(times: Times) -> bool:
     return times.cpu_s >= _COMPUTES * times.ran_s > 0
-
-
-def _variance_of_mean(times: Times) -> float:
-    return max(0.0, times.done_squares / times.done - (times.done_s / times.done) ** 2) / max(1, times.done - 1)

@@ -154,6 +154,9 @@ PURE = (
     *(
         "load.baseline",
         "load.account",
+        "load.odd_nodes",
+        "load.resources",
+        "load.trends",
         "load.verdict",
         "load.search",
         "load.changes",

@@ -193,6 +193,18 @@ def test_the_gil_is_named_if_most_probes_wait_for_it(monkeypatch, share, is_name
 
 
 @pytest.mark.slow
+def test_an_async_function_that_blocks_its_loop_is_named():
+    async def fetch():
+        time.sleep(0.1)  # noqa: ASYNC251
+
+    with LocalCluster(1, slots=8) as cluster:
+        cluster.register(fetch)
+        found = load_test(cluster, "fetch", callers=8, requests=24).bottleneck
+
+    assert (found.cause, found.function) == ("loop", "fetch"), found
+
+
+@pytest.mark.slow
 @pytest.mark.skipif(usable_processors() > 8, reason="it starts more processes than there are processors")
 def test_full_processors_are_named_although_the_slots_are_full_too():
     nodes = usable_processors() + 1

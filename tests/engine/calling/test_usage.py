@@ -19,6 +19,8 @@ from mpreg_lab.types import NodeName, StepName
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
 MB = 1_000_000
+MOST_OF_40_MB = 35 * MB
+"""The system counts pages in batches, and may take some back from the process meanwhile."""
 
 
 @pytest.fixture(autouse=True)
@@ -113,8 +115,8 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
         a, b = NodeName("a"), NodeName("b")
         # These come first. A node keeps freed memory, so two earlier arrays of 20 MB would make room for one of 40 MB.
         filled = cluster.run(Workflow([Step("memory", "use_memory", (40 * MB,), node=a)]))
-        with pytest.raises(ValueError, match="2500000"):
-            cluster.run(Workflow([Step("fail", "fail", (20 * MB,), node=b)]))
+        with pytest.raises(ValueError, match="5000000"):
+            cluster.run(Workflow([Step("fail", "fail", (40 * MB,), node=b)]))
         failed = cluster.runs[-1]
         run = cluster.run(
             Workflow(
@@ -129,13 +131,13 @@ def test_a_node_with_its_own_process_knows_threads_memory_and_sizes():
         )
 
     assert (usage(run, "threads").cpu_s or 0) >= 0.1
-    assert (usage(filled, "memory").memory_bytes or 0) >= 39 * MB
+    assert (usage(filled, "memory").memory_bytes or 0) >= MOST_OF_40_MB
     assert sizes(filled, "memory") == (0, 0)
     assert sizes(run, "array") == (0, 20)
     assert sizes(run, "here") == (0, 0)
     assert sizes(run, "there") == (20, 0)
     assert sizes(run, "argument") == (8, 0)
-    assert (usage(failed, "fail").memory_bytes or 0) >= 19 * MB
+    assert (usage(failed, "fail").memory_bytes or 0) >= MOST_OF_40_MB
 
 
 def sizes(run: Run, step: str) -> tuple[int, int]:
@@ -172,11 +174,11 @@ def test_of_steps_that_run_at_the_same_time_only_their_own_threads_are_measured(
 def test_dask_workers_with_their_own_process_know_processor_time_and_memory():
     with DaskCluster({"a": []}, processes=True, slots=1) as cluster:
         cluster.register(use_memory)
-        run = cluster.run(Workflow([Step("x", "use_memory", (20 * MB,))]))
+        run = cluster.run(Workflow([Step("x", "use_memory", (40 * MB,))]))
 
     found = usage(run, "x")
     assert found.cpu_s
-    assert (found.memory_bytes or 0) >= 19 * MB
+    assert (found.memory_bytes or 0) >= MOST_OF_40_MB
     assert found.in_bytes > 0
     assert found.out_bytes > 0
 
