@@ -10,6 +10,7 @@ from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import InvalidLoadError
+from mpreg_lab.values.adapters.tables import rows_of
 
 MOST_VALUES = 1_000_000
 MOST_ENDLESS = 100_000
@@ -57,7 +58,7 @@ def _values_of(name: str, given: object, say: Callable[[str], object]) -> list[o
 
 def _listed(given: Any) -> list[object]:
     """Return the items, or the rows of a table as dicts. The list ends with `_MORE` if it lacks some."""
-    given = _rows_of(given, MOST_VALUES + 1)
+    given = rows_of(given, MOST_VALUES + 1)
     if isinstance(given, Sized):
         values = list(islice(given, MOST_VALUES + 1))  # type: ignore[call-overload]
         return values if len(values) <= MOST_VALUES else [*values[:-1], _MORE]
@@ -67,28 +68,3 @@ def _listed(given: Any) -> list[object]:
             return [*values, _MORE]
         values.append(value)
     return values
-
-
-def _rows_of(given: Any, most: int) -> Any:
-    """Return the first rows of a table, whose own items would be its columns. Any other value is returned as it is."""
-    kinds = {(each.__module__.partition(".")[0], each.__name__) for each in type(given).__mro__}
-    if ("dask", "DataFrame") in kinds:
-        return _rows_of(given.head(most, npartitions=-1) if len(given) > most else given.compute(), most)
-    if ("pandas", "DataFrame") in kinds:
-        return given.head(most).to_dict("records")
-    if ("polars", "LazyFrame") in kinds:
-        return given.head(most).collect().to_dicts()
-    if ("polars", "DataFrame") in kinds:
-        return given.head(most).to_dicts()
-    if {("pyarrow", "Table"), ("pyarrow", "RecordBatch")} & kinds:
-        return given.slice(0, most).to_pylist()
-    if hasattr(type(given), "__arrow_c_stream__") and hasattr(given, "columns"):  # As a relation of DuckDB.
-        import pyarrow as pa  # Whoever has such a table has it too.
-
-        rows = (row for batch in pa.RecordBatchReader.from_stream(given) for row in batch.to_pylist())
-        return list(islice(rows, most))
-    if hasattr(type(given), "columns") and hasattr(type(given), "to_pandas"):
-        return _rows_of(given.to_pandas(), most)
-    if any(name == "DataFrame" for _, name in kinds):
-        raise TypeError(f"the rows of a table of {type(given).__module__} are unknown. Convert it to one of pandas")
-    return given

@@ -19,7 +19,6 @@ from typing import Any, NamedTuple, NoReturn
 from mpreg_lab.cells.typed import pasted_character, without_comment
 from mpreg_lab.errors import MagicError
 from mpreg_lab.system.paths import ESCAPE
-from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.names import normal_name
 
 _WIDTH = 80
@@ -316,6 +315,8 @@ class Command:
 def command_named(name: str, commands: Mapping[str, Command], magic: str) -> Command:
     """The command of that name."""
     if name not in commands:
+        from mpreg_lab.workflow.plan import did_you_mean  # Loading the extension must stay quick.
+
         raise MagicError(f"{magic} has no {name!r}. {did_you_mean(name, commands, 'It has: ')}")
     return commands[name]
 

@@ -133,7 +133,7 @@ MEMBERS = {
         bottleneck capacity compare errors faults figure finding first_errors frame from_json requests slowest status
         to_html to_json
     """,
-    "load.verdict.Bottleneck": "callers cause function nodes rate share step text",
+    "load.verdict.Bottleneck": "callers cause function nodes others rate share step text",
     "load.result.LoadComparison": "figure frame",
     # Errors
     "errors.LoadTestError": "load",

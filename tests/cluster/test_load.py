@@ -339,7 +339,7 @@ def test_a_request_leaves_less_than_200_bytes(cluster, monkeypatch, is_workflow)
         ("echo", {"args": lambda number: number}, InvalidLoadError, "args must be a tuple"),
         ("echo", {"kwargs": [1]}, InvalidLoadError, "kwargs must be a dict"),
         (ECHO, {"args": (1,)}, InvalidLoadError, "list of workflows"),
-        (ECHO, {"faults": [Kill("node-1")]}, InvalidLoadError, "must be a pair"),
+        (ECHO, {"faults": [Kill("node-1")]}, InvalidLoadError, "or a pair such as"),
         (ECHO, {"faults": [(1, Kill("nowhere"))]}, UnknownNodeError, "no node 'nowhere'"),
     ],
 )

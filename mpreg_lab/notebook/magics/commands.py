@@ -635,7 +635,7 @@ def _formats_help() -> str:
 def _export(
     notebook: Notebook,
     file: str,
-    run: str | None = None,
+    run: str = "-1",
     *,
     format: str | None = None,
     force: bool = False,
@@ -654,7 +654,7 @@ def _export(
     path = files.user_path(file)
     name = format or _format_of(path)
     endings, what = _FORMATS[name]
-    exported = recent_loads.named(notebook, run, cluster) or notebook.run(run or "-1", cluster)
+    exported = recent_loads.named(notebook, None if run == "-1" else run, cluster) or notebook.run(run, cluster)
     write = getattr(exported, f"to_{name}", None)
     if not isinstance(exported, SavedRun):
         what = "the load test, for " + ("any browser" if name == "html" else "%mpreg open")
