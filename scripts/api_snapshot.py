@@ -182,8 +182,9 @@ def _constant(value: object) -> str:
 def commands() -> Snapshot:
     """Describe the magics, their settings, the options of steps and the command line."""
     from mpreg_lab.notebook.extension import MpregMagics
-    from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS
+    from mpreg_lab.notebook.magics.commands import COMMANDS
     from mpreg_lab.notebook.magics.dispatch import CELL_MAGICS
+    from mpreg_lab.notebook.magics.fault_words import FAULTS
     from mpreg_lab.notebook.settings import SETTINGS
     from mpreg_lab.workflow.steps.step_options import (
         EXPORTED_WORDS,

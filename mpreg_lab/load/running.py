@@ -165,7 +165,7 @@ def relative_to(baseline: LoadResult | AnyPath | None, plan: LoadPlan) -> LoadPl
             ) from error
     if not isinstance(baseline, LoadResult | None):
         raise InvalidLoadError(f"the baseline must be the result of a load test or its file, not {baseline!r:.60}")
-    return with_baseline(plan, baseline and (baseline._measured, baseline._requests))
+    return with_baseline(plan, None if baseline is None else (baseline._measured, baseline._requests))
 
 
 def prepare(

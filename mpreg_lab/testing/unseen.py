@@ -62,7 +62,7 @@ class UnseenErrors:
                 self._of_callbacks.append(context["exception"])
             loop.default_exception_handler(context)
 
-        loop.set_task_factory(create)  # type: ignore[arg-type]  # Its hints lack the options.
+        loop.set_task_factory(create)
         stack.callback(loop.set_task_factory, factory)
         if loop.get_exception_handler() is None:
             loop.set_exception_handler(handle)
@@ -78,9 +78,13 @@ class UnseenErrors:
         for frame, _ in traceback.walk_stack(inspect.currentframe()):
             if not (module := str(frame.f_globals.get("__name__"))).startswith("mpreg_lab."):
                 if "submit" in functions and not is_library(module) and collecting.get() is None:
-                    future.on_end(lambda: future.error is None or self._futures.append(future))
+                    future.on_end(functools.partial(self._keep_if_failed, future))
                 return
             functions.add(frame.f_code.co_name)
+
+    def _keep_if_failed(self, future: CallFuture[Any]) -> None:
+        if future.error is not None:
+            self._futures.append(future)
 
     def found(self) -> list[str]:
         """Return a text with a traceback for each failure."""

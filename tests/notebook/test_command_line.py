@@ -8,8 +8,9 @@ import pytest
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.command_line import Command, delay, identifier, seconds, share, whole
-from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS, overview
+from mpreg_lab.notebook.magics.commands import COMMANDS, overview
 from mpreg_lab.notebook.magics.dispatch import FUNCTIONS, WORKFLOW
+from mpreg_lab.notebook.magics.fault_words import FAULTS
 
 ALL = [WORKFLOW, FUNCTIONS, *COMMANDS.values(), *FAULTS.values()]
 

@@ -6,9 +6,10 @@ import pytest
 
 from mpreg_lab.node.functions import describe
 from mpreg_lab.notebook.command_line import Command
-from mpreg_lab.notebook.magics.commands import COMMANDS, FAULTS
+from mpreg_lab.notebook.magics.commands import COMMANDS
 from mpreg_lab.notebook.magics.completion import KnownNames, complete_cell, complete_command, complete_line
 from mpreg_lab.notebook.magics.dispatch import FUNCTIONS, WORKFLOW
+from mpreg_lab.notebook.magics.fault_words import FAULTS
 from mpreg_lab.notebook.settings import SETTINGS
 from mpreg_lab.types import FunctionName
 
