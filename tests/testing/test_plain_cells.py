@@ -15,7 +15,7 @@ PRINT = "print(name)"
 def collected(*sources):
     """Return what the plugin makes of nbval's test of the last cell."""
     cells = list(map(new_code_cell, sources))
-    parent = SimpleNamespace(sanitize_patterns={}, nb=new_notebook(cells=cells))
+    parent = SimpleNamespace(sanitize_patterns={}, nb=new_notebook(cells=cells), setup=lambda: None)
     item = SimpleNamespace(parent=parent, cell=cells[-1], compare_outputs=equal)
     plugin.pytest_collectstart(parent)
     plugin.pytest_itemcollected(item)
