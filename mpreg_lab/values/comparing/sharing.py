@@ -59,7 +59,7 @@ def places_in(value: Any) -> Places:
         return {id(value): (value, ())} | (_REST if len(value) > _MOST_OBJECTS else {})
     search = Search(value, with_cells=True)
     with without_collections() if is_long else nullcontext():  # They would find nothing, and take most of the time.
-        places = {id(part): (part, path) for part, path in search if _can_change(part)}
+        places = {id(part): (part, path) for part, path in search if can_change(part)}
     return places | _REST if search.is_cut else places
 
 
@@ -131,7 +131,7 @@ def has_parts_with_state(value: Any) -> bool:
     """Return whether `places_in` would find more than the value itself."""
     if type(value) is list and kinds_without_parts().issuperset(map(type, value)):
         return False
-    return any(part is not value and _can_change(part) for part, _ in Search(value, with_cells=True))
+    return any(part is not value and can_change(part) for part, _ in Search(value, with_cells=True))
 
 
 def shared_parts(
@@ -296,7 +296,7 @@ def is_drawing(kind: type) -> bool:
     return any("savefig" in vars(base) or "get_figure" in vars(base) for base in kind.__mro__)
 
 
-def _can_change(value: Any) -> bool:
+def can_change(value: Any) -> bool:
     """Whether an object has a state. By convention, one with a hash of its content has none."""
     kind = type(value)
     if kind.__hash__ is None:
@@ -307,7 +307,7 @@ def _can_change(value: Any) -> bool:
 
 
 def _has_state(kind: type) -> bool:
-    """Like `_can_change`, as far as the class of an object tells."""
+    """Like `can_change`, as far as the class of an object tells."""
     if kind.__hash__ is None:
         return True
     is_data = not issubclass(kind, _NOT_DATA) and module_of(kind) != "builtins" and not is_of_process(kind)

@@ -395,3 +395,54 @@ def test_brief_calls_after_a_slow_one_do_not_append_their_rows_again(kernel):
     for _ in range(2):
         kernel.run(MAGICS[0], "n = 0\nwhile n < 3:\n    n = f(n)")
     assert (kernel.log.parent / "rows").read_text() == "012"
+
+
+NOT_REPLACED = {
+    "a copy replaces an alias": (
+        "class Net:\n    def save(self):\n        time.sleep(0.01)\n        self.best = self.w.copy()",
+        "net = Net()\nnet.w = net.best = np.zeros(2)\nnet.save()\nnet.w += 1\nout = net.best.tolist()\ndel net",
+    ),
+    "a variable gets an equal object": (
+        "rows = []\ndef reset():\n    global rows\n    time.sleep(0.01)\n    rows = []",
+        "old = rows\nreset()\nrows.append(1)",
+    ),
+    "the result has a view of its array": (
+        "def make():\n    time.sleep(0.01)\n    whole = np.zeros(4)\n    return whole, whole[:2]",
+        "whole, part = make()\npart += 1",
+    ),
+    "the class leaves an attribute out": (
+        "class Net:\n    def __init__(self):\n        time.sleep(0.01)\n        self.w, self.log = 1, [2]\n"
+        "    def __getstate__(self):\n        return {'w': self.w}",
+        "out = getattr(Net(), 'log', None)",
+    ),
+    "the cell collects warnings": (
+        "import warnings\ndef fit():\n    time.sleep(0.01)\n    warnings.warn('no convergence')",
+        "with warnings.catch_warnings(record=True, action='always') as seen:\n    fit()\nout = len(seen)\ndel seen",
+    ),
+}
+
+
+@pytest.mark.parametrize("case", NOT_REPLACED)
+def test_a_call_runs_again_if_equal_values_are_not_all_that_it_leaves(kernel, case):
+    kernel.calls(MAGICS[0], *NOT_REPLACED[case])
+    assert "() is not cached" in kernel.said
+
+
+def test_parts_of_an_array_that_do_not_overlap_are_cached(kernel):
+    setup = "def split():\n    time.sleep(0.01)\n    table = np.zeros((4, 3))\n    return table[:, :2], table[:, 2]"
+    kernel.calls(MAGICS[0], setup, "x, y = split()")
+    assert "1 of 1 call of split() came from the cache" in kernel.said
+
+
+def test_inputs_that_share_an_object_differ_from_equal_ones_that_do_not(kernel):
+    kernel.begin("def first(a, b):\n    time.sleep(0.01)\n    return a")
+    for second in ("a", "[1]"):
+        kernel.run(MAGICS[0], f"a = [1]\nb = {second}\nfirst(a, b).append(2)")
+    assert (kernel.cells.names["a"], kernel.cells.names["b"]) == ([1, 2], [1])
+
+
+def test_a_call_that_has_warned_raises_under_a_filter_that_makes_that_an_error(kernel):
+    kernel.begin("import warnings\ndef fit():\n    time.sleep(0.01)\n    warnings.warn('no convergence')")
+    cell = "with warnings.catch_warnings(action={!r}):\n    fit()"
+    assert kernel.run(MAGICS[0], cell.format("ignore"))[0].error is None
+    assert isinstance(kernel.run(MAGICS[0], cell.format("error"))[0].error, UserWarning)

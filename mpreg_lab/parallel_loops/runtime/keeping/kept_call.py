@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 from msgspec.structs import replace
 
 from mpreg_lab import runtime
+from mpreg_lab.cells.reading.dropped_state import dropped_by, has_own_getstate, methods_of
 from mpreg_lab.earlier_cells import known_seeds, texts_of
 from mpreg_lab.engine.settings.caller_context import CallerContext
 from mpreg_lab.engine.settings.library_places import assigned_places
@@ -38,6 +39,7 @@ from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.protocol.file_states import FileState, Observed, unescaped
 from mpreg_lab.protocol.messages import Caching
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS, POLARS
+from mpreg_lab.support.warning_filters import current_filters, current_log
 from mpreg_lab.values.comparing.fingerprint import combined, with_objects
 from mpreg_lab.values.comparing.object_parts import part_at, with_part
 from mpreg_lab.values.comparing.parts import Parts
@@ -50,6 +52,7 @@ from mpreg_lab.workflow.steps.findings import Path
 
 from . import generators
 from .generators import Draw, GeneratorWatch
+from .identities import aliases_in, has_own_view, outer_objects
 from .output import Event, OutputWatch, show_again
 from .results import Results
 from .traits import traits_of
@@ -146,8 +149,13 @@ class KeptCall:
         self._cache_key = ""
         self._context: CallerContext | None = None
         """None: it only computes, and is not observed."""
+        self._objects: list[Any] = []
+        """The outer ones of its inputs, before the call."""
+        self._warnings = _collected_warnings()
         try:
-            self._key = self._first_key()
+            key = self._first_key()
+            self._objects = outer_objects(self._inputs(key.parts))
+            self._key = key
         except NotComparableError as error:
             self.problem = str(error)
         except Exception as error:  # noqa: BLE001  # It runs code of the values' classes.
@@ -155,9 +163,10 @@ class KeptCall:
         # A hit skips the calls inside it, so later ones must not continue with the numbers of their draws.
         self._inner_scope: str = "" if outer is None else outer._inner_scope
         if self._key is not None:
-            key = combined(self._inner_scope, self._key.key).hex()
-            self._inner_scope = self._cache_key = key_of_draw(key, cache.draws[key])
-            cache.draws[key] += 1
+            beside = aliases_in(self._objects) + ("" if self._context is None else _use_of_warnings())
+            text = combined(self._inner_scope + beside, self._key.key).hex()
+            self._inner_scope = self._cache_key = key_of_draw(text, cache.draws[text])
+            cache.draws[text] += 1
 
     def share_inner_calls(self) -> None:
         """Let the calls inside it be hits even if its own inputs differ, as the number of epochs does.
@@ -302,8 +311,12 @@ class KeptCall:
         later = self._cache.keys.key(self._function, self._args, self._kwargs, context.settings if context else "")
         if name := key.changed_in(later):
             return f"it changes {name}, which a cached result would not do. Return a new value instead"
+        if list(map(id, outer_objects(self._inputs(later.parts)))) != list(map(id, self._objects)):
+            return "it puts other objects into its inputs, which a cached result would not do. Return them instead"
         if context is None or self._context is None:
             return ""
+        if _collected_warnings() != self._warnings:
+            return "the cell collects its warnings, and a cached result would have none"
         traits = traits_of(key.parts)
         changes = [name for name, _ in self._marks.changes(traits.names)]
         changes += [each.name for each in context.assigned if each not in self._context.assigned]
@@ -329,6 +342,13 @@ class KeptCall:
         known = set(map(id, parts.references))
         if any(id(each) not in known for each in made.references):
             return "its result has a function or a class that the call has made"
+        for kind in filter(has_own_getstate, parts.references):
+            if dropped := dropped_by(methods_of(kind)):
+                return (
+                    f"the __getstate__ of {kind.__name__} leaves out {min(dropped)!r}, so the cache does not see that"
+                )
+        if "numpy" in made.libraries and has_own_view(value):
+            return "arrays in its result share memory, and cached ones would not. Return copies"
         inputs = self._inputs(parts)
         if "torch" in made.libraries | parts.libraries and _has_graph([value, inputs]):
             return "gradients flow through its inputs or its result, and would not flow through a cached one"
@@ -345,6 +365,22 @@ class KeptCall:
         rest = pack_value(left, sys.maxsize)[0] if any(left) else b""
         head, buffers = pack_result(result, parts.references)
         return self._cache.results.put(self._cache_key, (head, (*buffers, rest, about.encoded())))
+
+
+def _collected_warnings() -> int | None:
+    """Return the number of warnings that an open `catch_warnings(record=True)` has. None: there is no such block."""
+    log = current_log()
+    return len(log) if isinstance(log, list) else None
+
+
+def _use_of_warnings() -> str:
+    """Return the filters that make a warning more than a text on the screen, for a key. Empty: there are none."""
+    filters = current_filters()
+    is_collected = _collected_warnings() is not None
+    decisive = filters[:1] if is_collected else []
+    # IPython has such a filter for itself, and a job without it shares the cache.
+    decisive += [each for each in filters if each[0] == "error" and not each[2].__module__.startswith("IPython.")]
+    return f"{is_collected} {decisive}" if decisive or is_collected else ""
 
 
 def _has_graph(value: Any) -> bool:
