@@ -112,6 +112,21 @@ def test_a_failed_loop_has_its_error_and_its_report_and_continues_from_the_cache
 
 
 @pytest.mark.parametrize("words", [(), ("--cache",), ("--processes",)], ids=str)
+def test_a_line_sees_what_a_loop_has_added_to_a_list_of_the_module(job: Job, words: tuple[str, ...]):
+    code, out, err = job("for n in range(N):\n    remember(n)\nresult = list(SEEN)", "--json", *words)
+
+    assert code == 0, err
+    assert json.loads(out)["result"] == [0, 1, 2]
+
+
+@pytest.mark.parametrize("words", [(), ("--processes",)], ids=str)
+def test_a_line_with_options_that_changes_a_list_of_the_module_is_reported(job: Job, words: tuple[str, ...]):
+    _, _, err = job("count = remember(1) | retries(1)\nresult = list(SEEN)", "--json", *words)
+
+    assert "has changed 'loop_steps.SEEN'" in err
+
+
+@pytest.mark.parametrize("words", [(), ("--cache",), ("--processes",)], ids=str)
 def test_loops_have_the_results_of_plain_python(job: Job, words: tuple[str, ...]):
     text = (
         "for n in range(N):\n    squared = square(n)\n    count = remember(squared)\n"

@@ -671,7 +671,8 @@ class Flow:
         unnamed = [name for name in unnamed if self.rules.assigns or self._is_in_later_code(name, statement)]
         if effects.compared:
             unnamed += [name for name in late if not effects.compared.isdisjoint(reach(self._before(name)))]
-        seeing = self._seeing(changes, effects.reads.keys() | late, unnamed)
+        used = effects.reads.keys() | late | self._changed_in_modules(statement, changes)
+        seeing = self._seeing(changes, used, unnamed)
         seeing = [name for name in seeing if name in effects.reads or name not in effects.certain]
         statement.only_advances = self._only_advances(statement, seeing, changes)
         if not seeing or self._are_changed_here(statement, seeing):
@@ -717,6 +718,15 @@ class Flow:
         # A watch cannot trace a changed item to a generator, or to an iterator that is exhausted.
         untraced = [name for name in names if statement.written.is_fan_out or has(self._before(name), Trait.LOCAL)]
         return all(Trait.ITERATOR in part.traits for part in changes & reach(union(map(self._before, untraced))))
+
+    def _changed_in_modules(self, statement: Statement, changes: set[Object]) -> set[str]:
+        """Return the variables of the cell that a function changes as those of its module, after `import *`."""
+        if not changes or not statement.effects.called or statement.written.options:
+            return set()  # A line with options has asked for a node, whose watch reports the change.
+        names = (self._last_use.keys() & self.namespace.keys()) - self._values.keys() - self.latest.keys()
+        imported = [name for name in names if id(self.namespace[name]) in self._modules_by_value]
+        values = {name: self._before(name) for name in imported}
+        return {name for name, value in values.items() if any(map(_is_data, value)) and changes & reach(value)}
 
     def _follow_modules(self, statement: Statement, changes: set[Object]) -> None:
         """Notice a change of an object that a module of the user has too, as after `from config import LIMITS`."""

@@ -8,6 +8,7 @@ Each is a `Doubt`. A line with options has asked for a node, so the state that i
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Collection, Iterator
 from functools import cached_property
 from typing import NamedTuple
@@ -17,7 +18,7 @@ from msgspec.structs import replace
 from mpreg_lab.cells.reading.kinds import is_client, is_for_threads
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.values.comparing.object_parts import ITERATORS
-from mpreg_lab.values.comparing.sharing import share_objects
+from mpreg_lab.values.comparing.sharing import can_change, share_objects
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.steps.blocks import UNLESS_SEEDED
@@ -284,6 +285,15 @@ class LostChanges:
 
     # --- the variables of functions, and the process ---
 
+    def _readers(self, statements: list[Use], name: str) -> list[Use]:
+        """Return the later statements that name a global variable. That of a module can have been imported from it."""
+        names = {name.partition(".")[0]}
+        module, _, attribute = name.rpartition(".")
+        value = getattr(sys.modules.get(module), "__dict__", {}).get(attribute)
+        if can_change(value):
+            names.update(other for other, each in self._observed.variables.items() if each is value)
+        return [use for use in self._later(statements) if not names.isdisjoint(use.names)]
+
     def _needs_global(self, statements: list[Use], name: str) -> bool:
         """Whether results only count if the notebook has a change of a global variable too."""
         variable = name.partition(".")[0]
@@ -293,10 +303,10 @@ class LostChanges:
             return True  # Each node repeats the numbers of the others.
         if not any(use.needs_step or use.group in self._uses.placed for use in statements):
             # Outside of cells, nothing reads the variable after the run.
-            has_readers = statements[0].is_fan_out or any(variable in use.names for use in self._later(statements))
+            has_readers = statements[0].is_fan_out or bool(self._readers(statements, name))
             return self._uses.is_read_afterwards or has_readers
         # The user has asked for a node, which keeps its own variables, such as a model that it loads on first use.
-        is_read = any(variable in use.names and not use.needs_step for use in self._later(statements))
+        is_read = any(not use.needs_step for use in self._readers(statements, name))
         return is_read or bool(self._sharing(variable, _names_in(statements)))
 
     def _of_global(self, step: str, name: str, *, has_copies: bool) -> str:
@@ -314,7 +324,7 @@ class LostChanges:
             return f"{subject} is cached, so its function has not assigned {name!r}. Return the new value instead"
         if is_for_threads(self._observed.variables.get(variable)):
             return ""
-        readers = [use for use in self._later(statements) if variable in use.names]
+        readers = self._readers(statements, name)
         reader = next((use for use in readers if self._uses.may_overtake(use.group, statements[0].group)), None)
         has_items = step not in self._uses.groups and f"{line_of(step)}[1]" in self._observed.steps
         # Clients note their traffic, and are what threads are for.
