@@ -446,3 +446,18 @@ def test_a_call_that_has_warned_raises_under_a_filter_that_makes_that_an_error(k
     cell = "with warnings.catch_warnings(action={!r}):\n    fit()"
     assert kernel.run(MAGICS[0], cell.format("ignore"))[0].error is None
     assert isinstance(kernel.run(MAGICS[0], cell.format("error"))[0].error, UserWarning)
+
+
+@pytest.mark.parametrize(("path", "is_one"), [("'last.txt'", True), ("f'{len(w)}.txt'", False)])
+def test_a_cell_says_if_its_calls_overwrite_one_file(kernel, path, is_one):
+    setup = f"""
+        def saving(w):
+            work()
+            with open({path}, "w") as file:
+                print(w, file=file)
+            return w + [1]
+    """
+
+    assert kernel.calls(MAGICS[0], setup, "w = []\nfor _ in range(N):\n    w = saving(w)") == [3, 0]  # Of work().
+    assert ("each call overwrites last.txt" in str(kernel.said)) == is_one
+    assert ("of saving() came from the cache" in str(kernel.said)) != is_one

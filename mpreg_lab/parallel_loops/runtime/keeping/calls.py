@@ -10,7 +10,7 @@ import inspect
 import sys
 from collections import Counter
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property, partial
 from types import CodeType, FunctionType, MethodType
 from typing import TYPE_CHECKING, Any
@@ -45,6 +45,7 @@ class _Function:
         in_vain, in_vain_s: The watched calls since the last of these, and the time for watching them.
         problem: Why its last slow call was not kept.
         appended: A file to which a hit had appended when it ran.
+        written: See `KeptCall.written`, for all its kept calls.
     """
 
     code: CodeType
@@ -57,6 +58,7 @@ class _Function:
     may_be_repeated: bool = False
     has_old_replies: bool = False
     appended: str = ""
+    written: dict[str, str] = field(default_factory=dict)
 
 
 class KeptCalls:
@@ -187,11 +189,23 @@ class KeptCalls:
         known.problem = "" if is_kept else call.problem
         # The call around it may be kept, and so may have been the calls and iterations inside it.
         is_loss = not self._running and before == self.hits + self.kept + self._loops_on_nodes
+        if is_kept:
+            self._note_files(known, call.written)
         if is_kept and call.problem:
             self._say_once("", call.problem)
         elif call.problem and is_loss:
             self._say_once(known.name, f"{known.name}() is not cached: {call.problem}")
         return is_kept
+
+    def _note_files(self, known: _Function, written: dict[str, str]) -> None:
+        """Say now, and not after a crash, that a call has spoilt the entry of an earlier one."""
+        for path, state in written.items():
+            if known.written.setdefault(path, state) != state:
+                self._say_once(
+                    known.name,
+                    f"{known.name}() will run again despite the cache: each call overwrites {path}. "
+                    "Give each its own file, or write that one in the loop",
+                )
 
     def _say_once(self, name: str, text: str) -> None:
         """Say something about a function, or without a name about the store."""

@@ -290,6 +290,12 @@ class KeptCall:
         """Whether the function has appended to a file, after `end`."""
         return any(each.appended for each in self._seen)
 
+    @property
+    def written(self) -> dict[str, str]:
+        """The state of each file that the function has written as a whole, by its path, after `end`."""
+        files = (file for each in self._seen for file in each.files)
+        return {file.path: file.value for file in files if file.is_output and file.aspect == "content" and file.value}
+
     def keep(self, value: Any, ran_s: float) -> bool:
         """Cache the result of the function. Return False and set `problem` if that is not possible."""
         if self._key is None or self.problem:
