@@ -131,7 +131,7 @@ def test_an_option_on_a_line_of_a_loop_applies_to_each_item_of_a_job(tmp_path: P
     assert done.returncode == 0, done.stderr
     assert "15.5" in done.stdout
     assert "each found: 2 done" in done.stdout + done.stderr
-    assert "half(k)" not in done.stdout + done.stderr
+    assert "half(k): 2 done" in done.stdout + done.stderr
 
 
 def test_run_uses_a_cluster_that_runs_elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys):
