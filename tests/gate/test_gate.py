@@ -41,6 +41,11 @@ for x in range(3):
 FORGET = (
     "get_ipython().events.register('post_run_cell', lambda _: __import__('mpreg_lab').find_cluster().clear_cache())"
 )
+# With retries, the loop stays a step, and the notebook does not take it over for the cache.
+ONE_STEP = """
+get_ipython().run_line_magic('mpreg', 'config retries 1')
+def square(x): open('last', 'w').close(); return x * x
+"""
 CHANGELOG = """
 ## Unreleased
 ### Other changes
@@ -216,14 +221,14 @@ def loop_and_facts(checker):
         ("def square(x): raise KeyError(x)", "result", "KeyError"),
         ("def square(x): print(x); return x * x", "messages", "new note"),
         ("def square(x): print(x, file=sys.stderr); return x * x", "messages", "new message"),
-        ("def square(x): open('last', 'w').close(); return x * x", "parallel", "1 steps can run at once instead of 3"),
+        (ONE_STEP, "parallel", "1 steps can run at once instead of 3"),
         (FORGET, "cache", "computed again"),
         ("def square(x): display('note'); return x * x", "nbval", "Unexpected output fields"),
     ],
 )
 def test_a_change_for_the_worse_fails(change, aspect, text, checker, loop_and_facts):
     program, facts = loop_and_facts
-    changed = replace(with_change(program, change), is_alone=change == FORGET)
+    changed = replace(with_change(program, change), is_alone=change in (FORGET, ONE_STEP))
 
     findings = checker.check(changed, record_of(changed, facts), []).findings
 

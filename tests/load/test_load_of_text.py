@@ -90,11 +90,12 @@ def test_a_client_has_no_faults():
 def test_faults_as_text_need_no_ipython():
     program = """
 import sys
-sys.modules["IPython"] = None
 from mpreg_lab import LocalCluster, load_test
 with LocalCluster({"a": [], "b": []}) as cluster:
     print(load_test(cluster, "echo", args=(1,), rate=10, requests=2, faults="at 60 kill b; at 1 min restart b").finding)
+assert "IPython" not in sys.modules
 """
     done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True)
 
-    assert "b killed at 60 s, b restarted at 60 s" in done.stdout, done.stderr
+    assert "b killed at 60 s, b restarted at 60 s" in done.stdout
+    assert done.returncode == 0, done.stderr

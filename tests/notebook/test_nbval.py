@@ -132,7 +132,7 @@ def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
-    assert len(noted) == 4
+    assert len(noted) == 2
     assert "5 passed" in ran.stdout, ran.stdout
 
 

@@ -27,21 +27,28 @@ def first_lines(statements: list[ast.stmt], variables: Mapping[str, object]) -> 
     assigned: set[str] = set()
     for index, statement in enumerate(statements[:-1]):
         names, targets = set(names_in(statement)), assigned_by([statement])
-        state = advanced(statement, variables)
         is_alone = statements[index + 1].lineno > (statement.end_lineno or 0)
         is_alone &= not index or (statements[index - 1].end_lineno or 0) < statement.lineno
-        callees = [root_of(part.func) for part in ast.walk(statement) if isinstance(part, ast.Call)]
-        is_brief = all(
-            not isinstance(each, ast.Name) or each.id in state or _is_builtin(each.id, variables) for each in callees
-        )
         has_options = any(isinstance(part, ast.BitOr | ast.MatMult) for part in ast.walk(statement))
         can_move = names.isdisjoint(assigned) and mentioned.isdisjoint(targets) and is_alone and not has_options
-        if state and is_brief and can_move and isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign):
+        if (
+            only_takes(statement, variables)
+            and can_move
+            and isinstance(statement, ast.Assign | ast.AugAssign | ast.AnnAssign)
+        ):
             found.append(statement)
         else:
             mentioned |= names
             assigned |= targets
     return found
+
+
+def only_takes(statement: ast.stmt, variables: Mapping[str, object]) -> bool:
+    """Whether a line takes a next value, and calls no function of the user."""
+    state = advanced(statement, variables)
+    callees = [root_of(part.func) for part in ast.walk(statement) if isinstance(part, ast.Call)]
+    names = [each.id for each in callees if isinstance(each, ast.Name)]
+    return bool(state) and all(name in state or _is_builtin(name, variables) for name in names)
 
 
 def assigned_by(statements: Iterable[ast.stmt]) -> set[str]:

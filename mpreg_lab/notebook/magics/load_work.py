@@ -25,7 +25,7 @@ from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.workflow.model import Workflow
 
 from .load_data import MAGIC, arguments_with, names_in
-from .load_state import advanced, assigned_by, first_lines
+from .load_state import advanced, assigned_by, first_lines, only_takes
 
 CellWork = Workflow | Varied | Rebuilt
 
@@ -162,7 +162,8 @@ class Executions:
         here = {(part.lineno, part.id) for part in parts if isinstance(part, ast.Name)}
         own = set(self._varied)
         for index, statement in enumerate(self._statements):
-            if statement in self._first or isinstance(statement, _DEFINITIONS):
+            is_unused = statement is self._statements[-1] and only_takes(statement, self._variables)
+            if is_unused or statement in self._first or isinstance(statement, _DEFINITIONS):
                 continue
             lines, targets = range(statement.lineno, (statement.end_lineno or 0) + 1), assigned_by([statement])
             later = {name for each in self._statements[index + 1 :] for name in names_in(each)}

@@ -240,7 +240,8 @@ def test_state_that_a_step_would_copy_is_refused_unless_nothing_needs_it(shell, 
 
         assert f"the same copy of {name!r}" in str(error)
     assert names["seen"] == []
-    assert attempt(shell, f"{COUNTED} 3\na = same(1)\nn += a")[0] is None
+    for cell in ("a = same(1)\nn += a", "x = rng.random()"):
+        assert attempt(shell, f"{COUNTED} 3\n{cell}")[0] is None
 
 
 def test_a_seed_in_the_cell_is_named(shell, names):

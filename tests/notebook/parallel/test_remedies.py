@@ -110,7 +110,7 @@ def test_each_remedy_is_followed_by_a_test():
     names = ("slider", "<random>", "<figure>", "<files>")
     reasons = [Reason(0, text, cause, name) for cause in Cause for text in texts for name in names]
     remedies = {remedy_for(reason, flags) for reason in reasons for flags in ((), ("--seed", "--independent"))}
-    followed = [*FOLLOWED, "sorted(", "per_node", "Add --always"]
+    followed = [*FOLLOWED, "sorted(", "per_node", "Add --always", "Add --processes"]  # The last is for jobs.
 
     assert [remedy for remedy in remedies - {""} if not any(words in remedy for words in followed)] == []
 
@@ -148,7 +148,7 @@ def test_no_remedy_proposes_a_flag_that_is_given():
     reasons = [Reason(0, text, cause, name) for cause in Cause for text in texts for name in ("x", "<random>")]
     proposed = {(reason, flag) for reason in reasons for flag in re.findall(r"--\w+", remedy_for(reason))}
 
-    assert {flag for _, flag in proposed} == {"--always", "--independent", "--seed"}
+    assert {flag for _, flag in proposed} == {"--always", "--independent", "--processes", "--seed"}
     assert [flag for reason, flag in proposed if flag in remedy_for(reason, [flag])] == []
     assert [reason for reason in reasons if ". " in remedy_for(reason)] == []
 
