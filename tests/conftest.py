@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable, Generator, Iterator
 from importlib.util import find_spec
 from pathlib import Path
-from tempfile import TemporaryDirectory
+from tempfile import TemporaryDirectory, mkdtemp
 from types import ModuleType
 
 import pytest
@@ -121,12 +121,16 @@ if sys.platform == "win32":
         return {"node": loops.new_loop}
 
 
-def _own_cache_home() -> Iterator[None]:
-    with (
-        TemporaryDirectory(prefix="mpreg-cache-", ignore_cleanup_errors=True) as home,
-        pytest.MonkeyPatch.context() as patch,
-    ):
-        patch.setenv("MPREG_CACHE_HOME", home)
+@pytest.fixture(scope="session")
+def _cache_homes() -> Iterator[Path]:
+    """They are all removed at the end. A cluster that outlives a test may still be writing to its store."""
+    with TemporaryDirectory(prefix="mpreg-cache-", ignore_cleanup_errors=True) as homes:
+        yield Path(homes)
+
+
+def _own_cache_home(_cache_homes: Path) -> Iterator[None]:
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("MPREG_CACHE_HOME", mkdtemp(dir=_cache_homes))
         yield
 
 

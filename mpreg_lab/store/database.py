@@ -127,7 +127,7 @@ def _migrate(db: sqlite3.Connection, folder: Path) -> None:
     """Apply the missing migrations in one transaction, so that a kill leaves the previous format."""
     if not _format(db, folder):
         db.execute("PRAGMA auto_vacuum = FULL")
-        db.execute("PRAGMA journal_mode = WAL")
+        db.execute("PRAGMA journal_mode = WAL").fetchall()  # It ends, and can fail, only after its row.
     with transaction(db):
         # Another program may have been faster.
         before = _format(db, folder)
