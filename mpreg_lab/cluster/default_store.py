@@ -43,5 +43,5 @@ class DefaultStores:
 
     @property
     def runs(self) -> list[StoredRuns]:
-        """Those of all stores that the cluster has used."""
+        """The saved runs of all stores that the cluster has used."""
         return list(self._runs.values())

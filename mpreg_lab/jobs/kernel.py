@@ -95,7 +95,7 @@ class Kernel(NotebookClient):
         """Start it in the folder of the notebook, as JupyterLab does. `stop` must follow in any case.
 
         Args:
-            variables: Those to add to its environment.
+            variables: Further environment variables for it.
             own_output: The file for what the process writes outside of cells.
         """
         folder = Path(tempfile.mkdtemp(prefix="mpreg-job-"))
@@ -118,7 +118,7 @@ class Kernel(NotebookClient):
 
     @property
     def exit_code(self) -> int | None:
-        """That of its process. None: it has not ended."""
+        """The exit code of its process. None: it has not ended."""
         return None if self._process is None else self._process.poll()
 
     def last_words(self) -> str:

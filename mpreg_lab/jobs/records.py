@@ -64,7 +64,7 @@ class Job(msgspec.Struct, frozen=True, kw_only=True):
 
     Attributes:
         file: The absolute path of its notebook or workflow.
-        output: That of its executed notebook. Empty: it writes none.
+        output: The path of its executed notebook. Empty: it writes none.
         parameters: The names that `--set` has changed. Their values can be secrets.
         began_at: In seconds since 1970.
         seen_at: When it has ended, or else when it has last reported its progress.

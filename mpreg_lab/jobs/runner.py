@@ -50,7 +50,7 @@ class Request:
         file: The notebook, as the user has named it.
         settings: The texts of `--set`.
         output: None: beside the notebook.
-        variables: Those to add to the environment of the kernel.
+        variables: Further environment variables for the kernel.
     """
 
     file: str

@@ -90,7 +90,7 @@ class Rebuilt(NamedTuple):
     """A workflow that is built for each request.
 
     Attributes:
-        workflow: That of the first request.
+        workflow: The workflow of the first request.
         period: After so many requests, the same workflows follow again. None: each may be new.
     """
 

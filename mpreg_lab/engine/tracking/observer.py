@@ -52,7 +52,7 @@ class Observer:
     def __init__(self) -> None:
         self.is_open = True
         self.enclosing: tuple[Observer, ...] = ()
-        """Those of the calls around its call, which receive its operations too."""
+        """The observers of the calls around its call, which receive its operations too."""
         self.untracked: dict[str, None] = {}
         self.problem: str | None = None
         self.asked_directory = False

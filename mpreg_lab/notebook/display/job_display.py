@@ -26,7 +26,7 @@ class JobDisplay:
     """Follows a job until it ends, or until its cell runs again. The cell does not wait.
 
     Attributes:
-        view: That of the latest run. None: the job has had none.
+        view: The view of the latest run. None: the job has had none.
         has_ended: Set when the view shows the end of the job, or was released.
     """
 

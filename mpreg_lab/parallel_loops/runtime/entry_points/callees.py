@@ -81,7 +81,7 @@ class Callees:
         return instead if self._kept_calls is None else self._kept_calls.around(called, instead)
 
     def kept(self, called: Any) -> Any:
-        """The same with the cache, for a function whose loops stay as they are."""
+        """Return what calls a function through the cache, and leaves its loops as they are."""
         assert self._kept_calls is not None
         return self._kept_calls.around(called)
 

@@ -100,7 +100,7 @@ class CellCache:
 
     @property
     def publisher(self) -> Any:
-        """That of IPython, which `%%capture` replaces. None: there is none."""
+        """IPython's display publisher, which `%%capture` replaces. None: there is none."""
         return getattr(self._shell, "display_pub", None)
 
     def call(self, called: Any, args: tuple[Any, ...], kwargs: dict[str, Any], outer: KeptCall | None) -> KeptCall:

@@ -24,7 +24,7 @@ class OutputWatch:
     """Records from now until `stop`. The streams stay the same objects, because handlers and progress bars hold them.
 
     Args:
-        publisher: That of IPython. None: there is none.
+        publisher: IPython's display publisher. None: there is none.
     """
 
     def __init__(self, publisher: Any) -> None:
