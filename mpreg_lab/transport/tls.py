@@ -5,7 +5,8 @@ from __future__ import annotations
 import os
 import ssl
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import lru_cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -76,10 +77,25 @@ def client_context(tls: TlsLike | None) -> ssl.SSLContext:
         return tls
     ca = tls.ca if isinstance(tls, Tls) else None
     try:
-        with _for_openssl(ca) as file:
-            return ssl.create_default_context(cafile=file)
+        system = ssl.get_default_verify_paths()
+        sources = [files.user_path(ca)] if ca else [path for path in (system.cafile, system.capath) if path]
+        return _trusting(ca, tuple(map(_version_of, sources)))
     except (OSError, ValueError) as exc:
         raise ClusterSpecError(f"cannot use the certificates of authorities in {ca!r}: {exc}") from exc
+
+
+@lru_cache(maxsize=16)
+def _trusting(ca: str | None, _versions: object) -> ssl.SSLContext:
+    """Connections share a context until its files change. With the usual authorities, one takes 50 ms and 1 MB."""
+    with _for_openssl(ca) as file:
+        return ssl.create_default_context(cafile=file)
+
+
+def _version_of(path: str | Path) -> tuple[int, ...]:
+    with suppress(OSError):  # Loading the file reports it.
+        found = Path(path).stat()
+        return found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size
+    return ()
 
 
 @contextmanager

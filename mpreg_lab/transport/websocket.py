@@ -33,6 +33,7 @@ from .auth import (
     public_name,
 )
 from .base import OPEN_TIMEOUT_S, Connection, OnEnd, OnFrame, Receiver, UnansweredError
+from .proxies import explain_proxy_error, is_this_machine, origin_of
 from .tls import TlsLike, client_context, explain_tls_error, server_context
 from .tokens import can_be_sent, trimmed, without_tokens
 
@@ -313,18 +314,20 @@ async def connect(
     token: str | None = None,
     tls: TlsLike | None = None,
     timeout_s: float = OPEN_TIMEOUT_S,
+    direct: bool = False,
 ) -> Connection:
     """Connect to a listener at `ws://host:port`, or `wss://host:port` with encryption. `wss://host` has port 443.
 
     Args:
         tls: The trusted certificates for encrypted connections. None: the authorities of the system.
+        direct: Whether to ignore the proxy of the environment, as the nodes of a cluster do among each other.
 
     Raises:
         ConnectError: If nothing listens at the address, or one of the sides rejects the other.
     """
     token = None if token is None else trimmed(token)
     try:
-        return await _connect(url, token, tls, timeout_s)
+        return await _connect(url, token, tls, timeout_s, direct=direct)
     except ConnectError as error:
         # The message and its causes repeat the address and the answer of the other side.
         message = without_tokens(str(error), token)
@@ -334,7 +337,7 @@ async def connect(
     raise ConnectError(message) from cause
 
 
-async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: float) -> Connection:
+async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: float, *, direct: bool) -> Connection:
     host, _, encrypted = _address(url, ConnectError)
     if token is not None and not can_be_sent(token):
         raise ConnectError(
@@ -354,32 +357,36 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
         accepted.append(True)  # asyncio calls this when the socket is connected.
         return _counting()(*args, **kwargs)
 
+    context = client_context(tls) if encrypted else None
+    proxy = None if direct or is_this_machine(host) else _proxy_for(url)
+    failure = f"cannot connect to {url}" + ("" if proxy is None else f" through the proxy of {origin_of(proxy)}")
     try:
         websocket = await client.connect(
             url,
-            ssl=client_context(tls) if encrypted else None,
+            ssl=context,
             additional_headers=version.HANDSHAKE | ({} if token is None else {"Authorization": f"Bearer {token}"}),
             user_agent_header=None,
-            # Otherwise, a proxy from the environment would be used even for local ports.
-            proxy=None,
+            proxy=proxy,
             open_timeout=timeout_s,
             create_connection=create_connection,  # type: ignore[arg-type]  # The hint demands a class.
             max_size=WebSocketConnection.max_frame_bytes,
             **_OPTIONS,
         )
     except InvalidStatus as exc:
-        raise ConnectError(f"cannot connect to {url}: {_refusal(exc.response)}") from exc
-    except TimeoutError as exc:
-        cause = UnansweredError() if accepted else exc
-        raise ConnectError(f"cannot connect to {url}: no answer in {timeout_s:g} s") from cause
-    except ssl.SSLError as exc:
-        raise ConnectError(f"cannot connect to {url}: {explain_tls_error(exc, host)}") from exc
-    except (OSError, InvalidHandshake, InvalidURI) as exc:
+        raise ConnectError(f"{failure}: {_refusal(exc.response)}") from exc
+    except (OSError, InvalidHandshake, InvalidURI, ImportError) as exc:  # SOCKS needs a further library.
+        if proxy is not None and not accepted:
+            raise ConnectError(f"{failure}: {explain_proxy_error(exc, host)}") from exc
+        if isinstance(exc, TimeoutError):
+            cause = UnansweredError() if accepted else exc
+            raise ConnectError(f"{failure}: no answer in {timeout_s:g} s") from cause
+        if isinstance(exc, ssl.SSLError):
+            raise ConnectError(f"{failure}: {explain_tls_error(exc, host)}") from exc
         if isinstance(exc.__cause__, EOFError):
             exc = ConnectionResetError()
         closed = "the connection was closed" + (". If the node does not use TLS, use ws://" if encrypted else "")
         reason = "nothing listens there" if isinstance(exc, ConnectionRefusedError) else str(exc) or closed
-        raise ConnectError(f"cannot connect to {url}: {reason[:_LONGEST_REFUSAL]}") from exc
+        raise ConnectError(f"{failure}: {reason[:_LONGEST_REFUSAL]}") from exc
     assert websocket.response is not None
     protocol = version.announced(websocket.response.headers.get_all(version.HEADER))
     # Without a number, it can be a server of another project. The caller finds that out.
@@ -387,6 +394,26 @@ async def _connect(url: str, token: str | None, tls: TlsLike | None, timeout_s: 
         await websocket.close()
         raise ConnectError(version.mismatch(f"the node at {url}", protocol, "this program"))
     return WebSocketConnection(websocket, url, trusted=token is not None, protocol=protocol)
+
+
+def _proxy_for(url: str) -> str | None:
+    """Return the proxy that the environment names for an address. Raises ConnectError if either is invalid."""
+    from websockets.exceptions import InvalidProxy, InvalidURI
+    from websockets.proxy import get_proxy, parse_proxy
+    from websockets.uri import parse_uri
+
+    try:
+        proxy = get_proxy(parse_uri(url))
+    except InvalidURI as exc:
+        raise ConnectError(f"cannot connect to {url}: {exc}") from exc
+    if proxy is None:
+        return None
+    with contextlib.suppress(InvalidProxy, ValueError):  # These can repeat its password.
+        parse_proxy(proxy)
+        return proxy
+    raise ConnectError(
+        f"cannot connect to {url}: the proxy of {origin_of(proxy)} is invalid. Expected http://HOST:PORT"
+    )
 
 
 def listen(
