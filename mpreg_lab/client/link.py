@@ -11,6 +11,7 @@ When nothing arrives any more, the client opens a second connection, and keeps t
 from __future__ import annotations
 
 import asyncio
+import ssl
 from collections.abc import Callable
 from datetime import datetime
 
@@ -43,10 +44,12 @@ class Link:
 
     Attributes:
         text: Says that the link is down, and since when. Empty: it is not known to be.
+        may_return: Whether a node has answered, and has neither closed its connection itself nor been given up since.
     """
 
     def __init__(self, dialer: Dialer, on_change: Callable[[], object]) -> None:
         self.text = ""
+        self.may_return = False
         self._dialer = dialer
         self._on_change = on_change
         self._heartbeat: Heartbeat | None = None
@@ -74,11 +77,13 @@ class Link:
         if self._heartbeat is not None and self._heartbeat.peer is peer:
             self._heartbeat.take(message)
             self._is_relayed = self._heartbeat.is_relayed
+            self.may_return = True
             self._note_up()
 
     def closed(self, peer: Peer) -> None:
         """Handle the end of a connection."""
         if self._heartbeat is not None and self._heartbeat.peer is peer:
+            self.may_return &= peer.lost
             self._begin_outage(self._heartbeat)
             self.stop()
 
@@ -90,12 +95,18 @@ class Link:
             self._test.cancel()
         self._heartbeat = self._test = None
 
+    def is_outage(self, error: ConnectError) -> bool:
+        """Whether new work waits after an attempt has failed. It does not if the error shows what is at the address."""
+        has_ended = not self._is_relayed and isinstance(error.__cause__, ConnectionRefusedError)
+        is_untrusted = isinstance(error.__cause__, ssl.SSLCertVerificationError)
+        return self.may_return and not (has_ended or is_untrusted or _is_other_cluster(error))
+
     def failed(self, error: ConnectError) -> Patience:
         """Note that an attempt to connect has failed. Return how long to go on."""
         self._note_down(error)
         cause = error.__cause__
-        if str(error).endswith(WRONG_TOKEN) or version.is_mismatch(str(error)):
-            return Patience(0.0, None)  # Another cluster has the address.
+        if _is_other_cluster(error):
+            return Patience(0.0, None)
         total_s = reconnection.PATIENCE_S if self._has_other_server else WAIT_S
         if not self._is_relayed:
             return Patience(total_s, reconnection.REFUSED_S if isinstance(cause, ConnectionRefusedError) else None)
@@ -147,3 +158,7 @@ class Link:
             self._note_down(failure)
         if not is_unanswered or beat.silent_s > WAIT_S:
             beat.peer.abort()
+
+
+def _is_other_cluster(error: ConnectError) -> bool:
+    return str(error).endswith(WRONG_TOKEN) or version.is_mismatch(str(error))

@@ -244,9 +244,17 @@ class Session:
             return self._contact.peer
 
     async def wait_for_link(self) -> None:
-        """Wait while the runs of this session wait for the link to a cluster that runs elsewhere."""
-        if self._link is not None and not self.is_connected and self.is_busy:
-            await self._reconnection.ended()
+        """Wait for the link to a cluster that runs elsewhere, as long as a run would. `connect` reports a failure."""
+        if self._link is None or self.is_connected or self._contact is None:
+            return
+        if self.is_busy or self._requests:
+            await self._reconnected()
+        elif self._link.may_return:
+            try:
+                await self.connect()
+            except ConnectError as error:
+                if self._contact is not None and self._link.is_outage(error):
+                    await self._reconnected()
 
     async def request(self, message: Callable[[str], Message], *, waits: bool) -> Message:
         """Send a request that may be repeated, given a function of its `u`, and return the reply.
@@ -748,6 +756,8 @@ class Session:
         self._end_run(active, RunCancelledError(why, run=active.run), is_stale=not active.unsent)
 
     def _give_up(self, why: str) -> None:
+        if self._link is not None:
+            self._link.may_return = False  # The outage is not brief, so later work fails without waiting again.
         self._lose_all(why, is_cut_off=self._reconnection.is_cut_off)
 
     def _lose_all(self, why: str, *, is_cut_off: bool = False) -> None:

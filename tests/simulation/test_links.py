@@ -12,7 +12,7 @@ from dataclasses import dataclass
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Ref, Run, Step, Workflow, runtime
-from mpreg_lab.errors import ConnectionLostError, RunCancelledError, RunTimeoutError
+from mpreg_lab.errors import ConnectError, ConnectionLostError, RunCancelledError, RunTimeoutError
 from mpreg_lab.view.reports.state import headline
 
 from .relay import URL, SimulatedRelay, State
@@ -299,3 +299,62 @@ def test_a_held_run_leaves_the_slots_to_others():
         assert len(run.wait(1000).results) == 40
 
     simulated(scenario)
+
+
+def begin_outage(here: Site, state: State, seconds: float) -> None:
+    """End the connection of an idle client, and let new ones fail for a while."""
+    here.relay.close(state)
+    here.relay._network.loop.call_later(seconds, here.heal)
+    runtime.sleep(1)
+
+
+@pytest.mark.parametrize("state", OUTAGES, ids=lambda state: state.name)
+def test_work_that_begins_during_an_outage_waits_for_the_link(state):
+    def scenario(here: Site) -> None:
+        first = Step("large", "send", ("large", 0.0), {"size": 200_000})
+        run = here.client.run(Workflow([first, Step("last", "send", ("last", 0.0, Ref("large")))]))
+        uses = {
+            "read": lambda: len(run["large"]) == 200_000 and "read",
+            "run": lambda: here.client.run(Workflow([Step("s", "send", ("run", 0.0))]))["s"],
+            "call": lambda: here.client.call("send", "call", 0.0),
+            "future": lambda: here.client.submit("send", "future", 0.0).result(),
+            "map": lambda: next(here.client.map("send", ["map"], [0.0])),
+        }
+        for name, use in uses.items():
+            begin_outage(here, state, 20)
+            assert use() == name
+            runtime.sleep(5)
+        assert set(here.starts.values()) == {1}
+
+    simulated(scenario)
+
+
+def test_new_work_waits_once_for_a_tunnel_that_has_ended_and_again_after_it_was_back():
+    def scenario(here: Site) -> None:
+        begin_outage(here, State.REFUSING, 200)
+        for waited_s in (80, 0):
+            began_s = runtime.monotonic()
+            with pytest.raises(ConnectError, match="nothing listens"):
+                here.client.call("send", 0, 0.0)
+            assert runtime.monotonic() - began_s == pytest.approx(waited_s, abs=4)
+        runtime.sleep(200)
+        assert (here.client.call("echo", 1), here.starts) == (1, {})
+
+        begin_outage(here, State.REFUSING, 20)
+        assert here.client.call("echo", 2) == 2
+
+    simulated(scenario)
+
+
+def test_new_work_does_not_wait_beyond_its_timeout_or_for_a_node_that_has_ended():
+    def scenario(here: Site) -> None:
+        began_s = runtime.monotonic()
+        begin_outage(here, State.REFUSING, 100)
+        with pytest.raises(ConnectError, match="nothing listens"):
+            here.client.call("echo", 1)
+        here.fail(State.UNREACHABLE)
+        with pytest.raises(RunTimeoutError, match="did not begin"):
+            here.client.run(Workflow([Step("s", "echo", (1,))]), timeout=10)
+        assert runtime.monotonic() - began_s < 13
+
+    simulated(scenario, is_hidden=True)
