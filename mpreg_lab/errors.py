@@ -105,7 +105,15 @@ class NotationError(WorkflowError):
 
 
 class RoutingError(MpregError, LookupError):
-    """No node can run a step. The message lists the nodes that have the function or the resources."""
+    """No node can run a step. The message lists the nodes that have the function or the resources.
+
+    Attributes:
+        gone_nodes: The nodes that could run it, and are dead, stopped or cut off.
+    """
+
+    gone_nodes: tuple[str, ...] = ()
+    _is_restarting = False
+    """Whether one of these is being restarted."""
 
 
 class UnknownFunctionError(RoutingError):
@@ -114,8 +122,6 @@ class UnknownFunctionError(RoutingError):
     Attributes:
         gone_nodes: The nodes that had it, and are dead, stopped or cut off.
     """
-
-    gone_nodes: tuple[str, ...] = ()
 
 
 class RunError(MpregError):

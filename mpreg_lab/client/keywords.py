@@ -18,6 +18,7 @@ from os import PathLike
 from typing import Annotated, Any, Literal, NamedTuple, TypedDict, TypeVar
 
 from mpreg_lab.workflow.model import OPTION_DEFAULTS
+from mpreg_lab.workflow.steps.resources import GivenResources
 from mpreg_lab.workflow.steps.step_options import LOOP_OPTIONS, VALUES
 
 from .loop.settings import LoopSettings
@@ -61,7 +62,9 @@ class Options(TypedDict, total=False):
     files: Annotated[Paths | None, "Further files, folders or patterns that a cached result depends on."]
     always_run: Annotated[bool, "Compute each time, even if the cell or the cluster caches all steps."]
     node: Annotated[str | None, "Run on this node only."]
-    resources: Annotated[Iterable[str] | str, "Run on a node that holds all these resources."]
+    resources: Annotated[
+        GivenResources, 'Run on a node that has all these resources, and hold amounts such as `{"gpu": 0.5}`.'
+    ]
     after: Annotated[Futures, "For `submit`: wait for these futures, without receiving their results."]
 
 

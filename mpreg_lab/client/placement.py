@@ -21,6 +21,7 @@ from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step, inputs_of
 from mpreg_lab.workflow.plan import W, map_steps
 from mpreg_lab.workflow.steps.attributes import attribute_of
 from mpreg_lab.workflow.steps.names import normal_name, resource_of_function
+from mpreg_lab.workflow.steps.resources import covers
 from mpreg_lab.workflow.steps.wrappers import user_function
 
 _WITHOUT_CODE = ATOMS | {Ref}
@@ -37,7 +38,7 @@ class Place(NamedTuple):
     nodes: frozenset[str] | None = None
 
     def allows(self, node: str, held: Collection[str]) -> bool:
-        return self.resources.issubset(held) and (self.nodes is None or node in self.nodes)
+        return covers(held, self.resources) and (self.nodes is None or node in self.nodes)
 
     def is_within(self, other: Place) -> bool:
         """Whether the other place allows each node that this one can ever allow."""

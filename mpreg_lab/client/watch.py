@@ -362,6 +362,7 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         steps_per_s=message.steps_per_s,
         shares_process=message.shares_process,
         queued=message.queued,
+        in_use=message.in_use,
     )
 
 

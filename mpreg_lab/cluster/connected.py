@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 import weakref
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from contextlib import ExitStack, suppress
 from typing import Any, NoReturn
 
@@ -26,6 +26,7 @@ from mpreg_lab.values.copies.sizes import estimated_bytes
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step, Workflow
 from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.resources import GivenResources, covers
 
 from .base_cluster import BaseCluster
 from .empty_copies import empty_copy_of
@@ -154,7 +155,7 @@ class ConnectedCluster(BaseCluster):
 
     # --- what only the program that has started the cluster can do ---
 
-    def add(self, name: str, resources: Iterable[str] | str = ()) -> NoReturn:
+    def add(self, name: str, resources: GivenResources = (), *, slots: int | None = None) -> NoReturn:
         """Raise ClusterError, which names the command that adds a node."""
         if self._gateway is not None:
             self._refuse("add a node")
@@ -246,7 +247,7 @@ class ConnectedCluster(BaseCluster):
 
 
 def _can_take(member: Member, held: frozenset[Resource]) -> bool:
-    return not is_mpreg_server(member.name) and held <= {*member.resources}
+    return not is_mpreg_server(member.name) and covers(member.resources, held)
 
 
 def _as_guest(name: str, status: ClusterStatus) -> ClusterStatus:

@@ -15,6 +15,7 @@ from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import Member
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.types import NodeName
+from mpreg_lab.workflow.steps.resources import covers
 
 from .launcher import Launcher
 
@@ -109,7 +110,7 @@ def surplus(members: Sequence[Member], number: int) -> list[NodeName]:
     kept = [*members]
     chosen: list[NodeName] = []
     for member in reversed(members):
-        others = [other for other in kept if other is not member and {*member.resources} <= {*other.resources}]
+        others = [other for other in kept if other is not member and covers(other.resources, member.resources)]
         elsewhere = {info.name for other in others for info in other.functions}
         if len(chosen) < number and others and all(info.name in elsewhere for info in member.functions):
             kept.remove(member)

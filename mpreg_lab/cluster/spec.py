@@ -13,6 +13,7 @@ from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.system.machine import usable_memory_bytes, usable_processors
 from mpreg_lab.types import NodeName, Resource
 from mpreg_lab.workflow.steps.limits import limited
+from mpreg_lab.workflow.steps.resources import GivenResources, from_mapping, split
 from mpreg_lab.workflow.steps.text import has_surrogates
 
 MAX_NODES = 200
@@ -80,7 +81,7 @@ def memory_limit_bytes(limit: int | float | str | None, nodes: int = 1) -> int |
 
 
 def node_specs(
-    nodes: int | Mapping[str, Iterable[str] | str], slots: int | None = None, *, processes: bool = False
+    nodes: int | Mapping[str, GivenResources], slots: int | None = None, *, processes: bool = False
 ) -> tuple[NodeSpec, ...]:
     """Convert the specification of a cluster to specifications of its nodes.
 
@@ -99,8 +100,7 @@ def node_specs(
         # Other types are rejected below.
         among = len(nodes) if isinstance(nodes, Mapping) else nodes
         count = processor_share(among) if processes and _is_whole(among) and among > 0 else default_slots()
-    if not _is_whole(count) or count < 1:
-        raise ClusterSpecError(f"slots must be a positive integer, not {slots!r:.40}")
+    _check_slots(count)
     if isinstance(nodes, Mapping):
         specs = tuple(node_spec(name, resources, count) for name, resources in nodes.items())
     elif _is_whole(nodes):
@@ -118,9 +118,10 @@ def node_specs(
     return tuple(msgspec.structs.replace(spec, threads=threads) for spec in specs)
 
 
-def node_spec(name: str, resources: Iterable[str] | str, slots: int) -> NodeSpec:
-    """Return the specification of one node. Raises ClusterSpecError if a name is invalid."""
+def node_spec(name: str, resources: GivenResources, slots: int) -> NodeSpec:
+    """Return the specification of one node. Raises ClusterSpecError if it is invalid."""
     check_name(name, "the name of a node")
+    _check_slots(slots)
     return NodeSpec(NodeName(name), resource_names(resources, f"node {name!r}"), slots)
 
 
@@ -154,9 +155,13 @@ def with_environments(specs: tuple[NodeSpec, ...], env: object, *, processes: bo
     return tuple(with_environment(spec, env.get(spec.name), processes=processes) for spec in specs)
 
 
-def resource_names(resources: Iterable[str] | str, owner: str) -> frozenset[Resource]:
-    """Convert resources to names. A single string is one name. Raises ClusterSpecError if a name is invalid."""
-    names = (resources,) if isinstance(resources, str) else resources
+def resource_names(resources: GivenResources, owner: str) -> frozenset[Resource]:
+    """Convert resources to strings such as "gpu:2". Raises ClusterSpecError if a name or an amount is invalid."""
+    try:
+        names: object = from_mapping(resources) if isinstance(resources, Mapping) else resources
+    except ValueError as error:
+        raise ClusterSpecError(f"the resources of {owner}: {error}") from None
+    names = (names,) if isinstance(names, str) else names
     if not isinstance(names, Iterable):
         raise ClusterSpecError(f"the resources of {owner} must be a list of names, not {resources!r:.40}")
     found = limited(names, f"resources of {owner}", ClusterSpecError)
@@ -164,6 +169,14 @@ def resource_names(resources: Iterable[str] | str, owner: str) -> frozenset[Reso
         if not isinstance(name, str) or not name:
             raise ClusterSpecError(f"the resources of {owner} must be names, not {name!r:.40}")
         check_name(name, "the name of a resource")
+    with_amounts: dict[Resource, str] = {}
+    for each in found:
+        name, units = split(each)
+        if units and split(first := with_amounts.setdefault(name, each))[1] != units:
+            raise ClusterSpecError(
+                f"the resources of {owner} have two amounts of {name!r}: {first!r} and {each!r}. Give one. "
+                f"If they are labels, write them without the colon, as in {first.replace(':', '-')!r}"
+            )
     return frozenset(Resource(name) for name in found)
 
 
@@ -173,6 +186,11 @@ def check_name(name: object, what: str) -> None:
         raise ClusterSpecError(f"{what} must be a non-empty string, not {name!r:.40}")
     if has_surrogates(name):
         raise ClusterSpecError(f"{what} must not contain surrogates, but {name!r:.40} does")
+
+
+def _check_slots(slots: int) -> None:
+    if not _is_whole(slots) or slots < 1:
+        raise ClusterSpecError(f"slots must be a positive integer, not {slots!r:.40}")
 
 
 def _is_whole(value: object) -> bool:

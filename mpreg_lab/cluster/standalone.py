@@ -32,6 +32,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.tls import Tls
 from mpreg_lab.types import ClusterId, NodeName, Resource, Secret
+from mpreg_lab.workflow.steps.resources import covers
 
 from .inprocess import InProcessLauncher
 from .launcher import ListenConfig, cluster_token
@@ -218,7 +219,7 @@ async def _open(wanted: StandaloneNode, name: NodeName, cluster_id: ClusterId, t
     known = TokenFile(cluster_id, token)
     try:
         for resource, functions in wanted.functions.items():
-            for function in functions if not resource or resource in wanted.resources else ():
+            for function in functions if not resource or covers(wanted.resources, (resource,)) else ():
                 node.register(function, resources=[Resource(resource)] if resource else ())
         known.write([node.member.url])
         yield node

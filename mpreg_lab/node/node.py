@@ -42,6 +42,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.values.unpickling import PYTHON
+from mpreg_lab.workflow.steps.resources import names_in, units_in
 
 from .background import Background
 from .cache.cache import Cache
@@ -169,6 +170,7 @@ class Node:
             neighbours=() if neighbours is None else neighbours[0],
             share_values=share_values,
         )
+        self.calls.executor.admission.stock.offered = units_in(itself.resources)
         self.mpreg = MpregPeers(
             cluster_id,
             self.peers,
@@ -265,8 +267,9 @@ class Node:
         return info
 
     def hold(self, resources: Iterable[Resource]) -> None:
-        """Add resources to this node. Call `peers.announce` to inform other nodes."""
-        self.peers.change(resources=tuple(sorted({*self.member.resources, *resources})))
+        """Add the resources that this node lacks, as labels. Call `peers.announce` to inform other nodes."""
+        lacking = names_in(resources) - names_in(self.member.resources)
+        self.peers.change(resources=tuple(sorted({*self.member.resources, *lacking})))
 
     def unregister(self, name: FunctionName) -> None:
         """Remove a function. Call `peers.announce` to inform other nodes."""
@@ -362,6 +365,8 @@ class Node:
     def _condition(self) -> Watched:
         """The current status of this node."""
         peers, load = self.peers, self.calls.load
+        with self._lock:
+            in_use = self.calls.executor.admission.stock.in_use
         return Watched(
             "",
             self.member,
@@ -373,6 +378,7 @@ class Node:
             load.late + self.runs.late,
             **self.memory.use_per_node()._asdict(),
             queued=self.runs.queued,
+            in_use=in_use,
         )
 
     # --- messages ---

@@ -30,6 +30,7 @@ from mpreg_lab.workflow.cache_options import every_step
 from mpreg_lab.workflow.model import Workflow
 from mpreg_lab.workflow.plan import did_you_mean
 from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.resources import covers, enough_for
 from mpreg_lab.workflow.work_graph import width_of
 
 from . import settings
@@ -88,8 +89,8 @@ def cluster_for(workflow: Workflow, running: AnyCluster | None, jobs: int | None
         return running
     held = [set(member.resources) for member in members(running)] if running is not None else []
     steps = [step for step in every_step(workflow) if step.resources and step.wait_for_s is None]
-    needed = dict.fromkeys(tuple(sorted(step.resources)) for step in steps)
-    if any(not any(resources.issuperset(wanted) for resources in held) for wanted in needed):
+    needed = dict.fromkeys(tuple(enough_for(each)) for each in dict.fromkeys(step.resources for step in steps))
+    if any(not any(covers(resources, wanted) for resources in held) for wanted in needed):
         nodes = [f"node-{number}={','.join(wanted)}" for number, wanted in enumerate(needed, 1)]
         raise RoutingError(
             "this cell needs nodes with resources, which the automatic cluster does not have. Start them: "

@@ -70,7 +70,7 @@ MEMBERS = {
     "view.cluster_status.Belief": "ALIVE LEFT LOST SUSPECTED",
     "view.cluster_status.ClusterStatus": "faults kind name nodes notice queued running state states",
     "view.cluster_status.NodeStatus": """
-        beliefs connected cpu_share ended functions heard late life memory_bytes memory_limit_bytes name queued
+        beliefs connected cpu_share ended functions heard in_use late life memory_bytes memory_limit_bytes name queued
         resources results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
     """,
     # Calls and loops
@@ -139,6 +139,7 @@ MEMBERS = {
     "errors.LoadTestError": "load",
     "errors.MpregError": "step",
     "errors.CycleError": "steps",
+    "errors.RoutingError": "gone_nodes",
     "errors.UnknownFunctionError": "gone_nodes",
     "errors.NotationError": "column end_column line text",
     "errors.RemoteError": "type_name",

@@ -25,7 +25,7 @@ from mpreg_lab.cluster.faults import FaultLog, Faults, Kill, Restart
 from mpreg_lab.cluster.inprocess import InProcessHandle, InProcessLauncher
 from mpreg_lab.cluster.launcher import ListenConfig, cluster_token
 from mpreg_lab.cluster.spec import NodeSpec, default_slots, resource_names
-from mpreg_lab.errors import ClusterError, ClusterSpecError, MpregError, UnknownNodeError
+from mpreg_lab.errors import ClusterError, ClusterSpecError, FunctionError, MpregError, UnknownNodeError
 from mpreg_lab.node.functions import Function, function_name
 from mpreg_lab.node.node import Node
 from mpreg_lab.protocol.messages import Member
@@ -35,6 +35,7 @@ from mpreg_lab.transport.base import Connection
 from mpreg_lab.transport.websocket import url_of
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.steps.resources import GivenResources, covers, names_in, split
 
 T = TypeVar("T")
 
@@ -88,7 +89,7 @@ class ServerSettings(msgspec.Struct, frozen=True, kw_only=True):
             host: str = "127.0.0.1",
             port: int = 0,
             name: str = "",
-            resources: Iterable[str] | None = (),
+            resources: GivenResources | None = (),
             peers: Iterable[str] | None = (),
             connect: str | None = None,
             cluster_id: str = "default-cluster",
@@ -193,21 +194,24 @@ class Server:
     # --- functions ---
 
     @hide_internal_frames
-    def register_command(self, name: str, function: Callable[..., Any], resources: Iterable[str] | str = ()) -> None:
+    def register_command(self, name: str, function: Callable[..., Any], resources: GivenResources = ()) -> None:
         """Register a function, before or after the start. When this method returns, all servers of the cluster know it.
 
         Registering a name again replaces the function. The server then holds the resources of both registrations.
 
         Args:
-            resources: The resources that the function requires. They are added to those of the server.
+            resources: The resources that the function requires. Those that the server lacks are added as labels.
 
         Raises:
-            FunctionError: If the object is not callable.
+            FunctionError: If the object is not callable, or needs a larger amount than the server offers.
         """
         key = function_name(function, name)
         held = resource_names(resources, f"function {name!r}")
+        offered = self.settings.resources
+        if not covers(offered | (names_in(held) - names_in(offered)), held):
+            raise FunctionError(f"function {name!r} needs {sorted(held)}, but the server only offers {sorted(offered)}")
         if key in self._functions:
-            held |= self._functions[key][1]
+            held |= {each for each in self._functions[key][1] if split(each)[0] not in names_in(held)}
         self._functions[key] = function, held
         if self._group is not None and self.running:
             self._group.loop.call(self._offer(key, function, held), doing="register_command()")

@@ -13,6 +13,7 @@ import msgspec
 
 from mpreg_lab.types import NodeName
 from mpreg_lab.workflow.record import StepStatus
+from mpreg_lab.workflow.steps.resources import amount_text, units_in
 
 from .cluster_status import Belief, ClusterStatus, Life, LinkFault, NodeState, NodeStatus
 from .cluster_usage import UsageTable, usage_table
@@ -114,7 +115,7 @@ class StatusSummary:
             case NodeState.SILENT:
                 return "no answer"
             case NodeState.UP:
-                return _load(node.running, node.waiting) or "idle"
+                return ", ".join([*_in_use(node), _load(node.running, node.waiting) or "idle"])
             case _:
                 return str(look)
 
@@ -151,6 +152,13 @@ def _load(running: int, waiting: int, noun: str = "") -> str:
     """`2 running, 3 waiting`. Empty if there are no steps."""
     parts = [f"{counted(running, noun) if noun else f'{running:,}'} running"] if running else []
     return ", ".join(parts + ([f"{waiting:,} waiting"] if waiting else []))
+
+
+def _in_use(node: NodeStatus) -> list[str]:
+    """`gpu 1.5/2` for each resource of which steps hold an amount."""
+    offered = units_in(node.resources)
+    used = [(name, units) for name, units in units_in(node.in_use).items() if name in offered]
+    return [f"{line(name, 200)} {amount_text(units)}/{amount_text(offered[name])}" for name, units in used]
 
 
 def fault_words(fault: LinkFault) -> str:
@@ -507,6 +515,7 @@ def cluster_load(status: ClusterStatus) -> ClusterLoad:
     for node in status.nodes:
         ended = f"{node.ended:,} ended" + (f", {node.late:,} late" if node.late else "")
         steps = f"{_load(node.running, node.waiting) or 'idle'}, {ended}" if node.heard else ""
+        steps += f"; in use: {', '.join(_in_use(node))}" if node.heard and node.in_use else ""
         text = shorten(summary.line(node.name), TEXT_ROOM, SUBLABEL_PX)
         nodes.append(NodeLoad(text, summary.words(node.name), min(1.0, node.running / node.slots), steps))
     running, waiting = sum(node.running for node in status.nodes), sum(node.waiting for node in status.nodes)

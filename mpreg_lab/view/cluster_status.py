@@ -82,6 +82,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
         steps_per_s: How many of its steps have ended per second in that time.
         shares_process: Whether it runs in the process of a program, perhaps with other nodes.
         queued: The number of steps of the runs that it coordinates, which are ready and have not been sent to a node.
+        in_use: The amounts of its resources that steps hold, such as `"gpu:1.5"`.
     """
 
     name: NodeName
@@ -104,6 +105,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     steps_per_s: float | None = None
     shares_process: bool = False
     queued: int = 0
+    in_use: tuple[Resource, ...] = ()
 
     @property
     def speaks(self) -> bool:

@@ -17,6 +17,7 @@ from mpreg_lab.errors import InvalidStepError, ReferenceValueError, UnknownStepE
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import ATOMS, FunctionName, NodeName, Resource, StepName
+from mpreg_lab.workflow.steps.resources import AMOUNT_RULE, GivenResources, from_mapping
 
 from .cell_lines import CellLines
 from .review import Watch
@@ -101,7 +102,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
     args: tuple[Any, ...] = ()
     kwargs: dict[str, Any] = {}
     resources: frozenset[Resource] = frozenset()
-    """The resources that a node needs to run the step."""
+    """The resources that a node needs to run the step. It holds amounts such as `{"gpu": 0.5}` while it runs."""
     retries: int = 0
     """The maximum number of retries after a failure."""
     backoff_s: float = 0.0
@@ -176,7 +177,7 @@ class Step(msgspec.Struct, frozen=True, omit_defaults=True):
             function: str,
             args: Iterable[Any] = (),
             kwargs: Mapping[str, Any] = {},
-            resources: Iterable[str] | str = (),
+            resources: GivenResources = (),
             retries: int = 0,
             backoff_s: float = 0.0,
             timeout_s: float | None = None,
@@ -496,6 +497,11 @@ class GrowingWorkflow(Workflow, frozen=True):
 
 def _resources(step: str, resources: object) -> frozenset[Resource]:
     items = (resources,) if isinstance(resources, str) else resources
+    if isinstance(items, Mapping):
+        try:
+            items = from_mapping(items)
+        except ValueError:
+            raise _wrong(step, "resources", f"names, each with an amount that is {AMOUNT_RULE}", resources) from None
     if not isinstance(items, Iterable):
         raise _wrong(step, "resources", "names of resources", resources)
     names = limited(items, "resources of a step", InvalidStepError)

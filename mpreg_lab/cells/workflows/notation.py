@@ -26,7 +26,6 @@ from mpreg_lab.cells.reading.scopes import free_names, root_of
 from mpreg_lab.cells.reading.seeds import seeded_in
 from mpreg_lab.cells.reading.trees import at, copied_tree, load
 from mpreg_lab.errors import InvalidStepError, NotationError, RunError, UnserialisableArgumentError
-from mpreg_lab.support.user_warnings import warn_at
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.values.packing.blame import is_serialisable
@@ -817,8 +816,6 @@ class _Evaluation:
         is_output = line.always_runs and "cache" not in options and line_of(name) == line_of(line.name)
         if options.get("cache") is False or is_output:
             options = {**options, "always_run": True}
-        if isinstance(options.get("resources"), Mapping):
-            self._warn_of_amounts(line)
         try:
             step = Step(name, function, args, kwargs, **{**defaults, **options})
         except (InvalidStepError, TypeError) as exc:  # TypeError: resources that cannot be iterated
@@ -838,17 +835,6 @@ class _Evaluation:
             return Ref(name)
         made.fan_outs.append(FanOut(step, made.items, line.loops, made.whole, name if is_in_turn else None))
         return Ref(name, (EACH,))
-
-    def _warn_of_amounts(self, line: Line) -> None:
-        """Dask and Ray count the amounts in `{"gpu": 1}`. Here, only the names choose the nodes."""
-        number = line.statement.lineno
-        text = (
-            f"line {number}: the amounts of resources are not counted, so as many steps run at once as their nodes "
-            "have slots. To run one at a time, add | limit(1)"
-        )
-        if text not in self._outcome.doubts and "limit" not in line.options:
-            self._outcome.doubts.append(text)
-            warn_at(text, UserWarning, self._source.file_with_lines(), number, __name__, None)
 
     def _ends(self, names: Sequence[StepName]) -> list[StepName]:
         """Return the names with those of its steps in place of each fan-out whose length is known."""

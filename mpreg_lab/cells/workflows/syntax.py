@@ -892,7 +892,12 @@ def _fits(option: StepOption, call: ast.Call) -> bool:
 
 
 def are_strings(node: ast.expr) -> bool:
-    """Whether the node consists of literal strings, as the resources of a step that is an expression must."""
+    """Whether the node consists of literal strings, as the resources of a step that is an expression must.
+
+    Of a dict, only the keys must: no matrix is multiplied with one.
+    """
+    if isinstance(node, ast.Dict):
+        return bool(node.keys) and all(key is not None and _is_text(key) for key in node.keys)
     items = node.elts if isinstance(node, (ast.Tuple, ast.List, ast.Set)) else [node]
     return all(isinstance(item, ast.Constant) and isinstance(item.value, str) for item in items)
 

@@ -12,6 +12,7 @@ from mpreg_lab.protocol.messages import Member
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.code_digest import are_unrelated, code_digest, code_in
+from mpreg_lab.workflow.steps.resources import covers
 
 from .guest_functions import difference, is_meant, offers_of
 from .sent_functions import Registration
@@ -36,7 +37,7 @@ class JoinedNodes:
             lacking = sorted({*names} - {info.name for info in member.functions})
             for name in lacking:
                 found = placed.get(name)
-                if found is not None and found.nodes is None and found.resources <= {*member.resources}:
+                if found is not None and found.nodes is None and covers(member.resources, found.resources):
                     self._warned.add((member.name, member.generation))
                     text = f"{name}() does not run on node {member.name!r}. {JOINED_NODES}"
                     user_line().warn(text, is_doubt=False)

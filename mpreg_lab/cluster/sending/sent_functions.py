@@ -16,6 +16,7 @@ from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.packing.shared_owners import WithSharedOwner
 from mpreg_lab.values.payload import CannotTravelError, Payload, check_serialisable
 from mpreg_lab.values.stand_in import as_buffers
+from mpreg_lab.workflow.steps.resources import covers
 
 from .shared_buffers import with_shared_buffers
 
@@ -38,7 +39,7 @@ class Registration:
     """What they then load in place of `as_sent`, so that they recognize a model which they already have."""
 
     def belongs_on(self, node: NodeSpec) -> bool:
-        return self.resources <= node.resources and (self.nodes is None or node.name in self.nodes)
+        return covers(node.resources, self.resources) and (self.nodes is None or node.name in self.nodes)
 
 
 class _Unloaded:

@@ -8,6 +8,7 @@ from itertools import chain, repeat
 from mpreg_lab.errors import ArgumentsError, MpregError, ProtocolError, RoutingError
 from mpreg_lab.protocol.messages import Append, NewSteps, Submit
 from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.scheduling.retries import patience_s
 
 MOST_EARLY = 10_000
 """The maximum number of messages that wait for an earlier one."""
@@ -81,5 +82,6 @@ def problems(new: Submit | NewSteps, steps: Sequence[Step], check: Check) -> Ite
             yield position, error.with_traceback(None)
         except RoutingError as error:
             # A single call is checked when it is ready, as a suitable node can appear until then.
-            if step.wait_for_s is None and (isinstance(new, Submit) or new.together):
+            can_wait = step.wait_for_s is not None or patience_s(step, 0, error) > 0
+            if not can_wait and (isinstance(new, Submit) or new.together):
                 yield position, error.with_traceback(None)

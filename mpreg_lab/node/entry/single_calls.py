@@ -57,6 +57,8 @@ class SingleCalls:
         with self._lock:
             try:
                 self._router.check(step, len(step.args), step.kwargs)
+                if self._router.amounts.stocks and self._router.needs_of(step):
+                    return False  # Only a run counts amounts.
                 call.node = self._router.choose(step)
             except MpregError:
                 return False  # The call becomes a run, which reports the error.

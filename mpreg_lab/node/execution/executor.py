@@ -48,6 +48,7 @@ from mpreg_lab.values.items import small_result_in
 from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
 from mpreg_lab.workflow.record import MEASURED_S, Usage
 
+from .admission import Admission
 from .batches import BatchCalls, make_batch
 from .caller import Caller, attempt_of
 from .dispatcher import TICK_S, Dispatcher
@@ -69,6 +70,8 @@ _LONG_BATCH_S = 0.3
 _SLOW_IN_BATCH_S = 0.08
 """After this time, a call no longer holds up the others of its batch."""
 _INTERRUPT_AGAIN_S = 0.01
+_STOPPING_S = 1.0
+"""A cancelled function that is being interrupted keeps its amounts until it has stopped, but no longer than this."""
 _INNER_CALLS_S = 0.02
 """How often `ended_calls` looks at the executors of other event loops, which cannot wake it."""
 _ENDS = (CallReturned, CallFailed)
@@ -111,6 +114,7 @@ class Executor:
         memory: Counts the results. None: they have no limit.
 
     Attributes:
+        admission: Counts the amounts of resources. The owner sets what its stock offers.
         caller: Makes each call.
         ended: The number of calls that have ended, successfully or not.
         late: The number of ended calls whose result was discarded, because they had been cancelled.
@@ -150,10 +154,11 @@ class Executor:
         self.node_values = PerNodeValues()
         """The values of functions with `per_node`."""
         self.caller = Caller(node, self._lock, self._was_alone, cache=cache, share_values=share_values, memory=memory)
+        self.admission = Admission()
         self._jobs: dict[Job, None] = {}  # jobs that have a thread
         self._waiting: deque[Job] = deque()  # jobs that wait for a slot
         self._taking = runtime.Lock()  # held while a thread moves a job from `_waiting` to `_jobs`
-        self._without_slot = JobsByRun()  # jobs that have a task, or whose inputs are being fetched
+        self._without_slot = JobsByRun()  # jobs that have a task, or wait for their inputs or amounts
         self._used = 0  # slots in use; can briefly exceed `_slots` when a waiting step resumes
         self._shared_s = 0.0  # when several slots were last in use
         self._outbox: deque[tuple[Job, Outcome, float]] = deque()
@@ -220,6 +225,7 @@ class Executor:
             for job in self._jobs_of(run):
                 if own := cancelled.intersection(_keys_of(job)):
                     self._cancel(job, own)
+            self._start_admitted()
 
     def cancel_jobs(self, matches: Callable[[Job], bool]) -> None:
         """Cancel all calls of the jobs for which the function returns True."""
@@ -227,6 +233,7 @@ class Executor:
             for job in self._all_jobs():
                 if matches(job):
                     self._cancel(job, _keys_of(job))
+            self._start_admitted()
 
     def _cancel(self, job: Job, keys: Iterable[int]) -> None:
         job.dropped = job.dropped.union(keys)
@@ -242,6 +249,12 @@ class Executor:
                 if self.caller.interrupts:
                     interrupting = partial(self._interrupt, attempt_of(job.run, running[0]))
                     self._lock.send(partial(self._loop.call_soon_threadsafe, interrupting))
+                    if job in self.admission.held:
+                        self._lock.send(lambda: self._loop.call_later(_STOPPING_S, self._free_amounts, job))
+                else:
+                    self.admission.free(job)  # As with its slot: nothing can stop the function.
+        elif job.dropped:
+            self.admission.free(job)
 
     def _interrupt(self, call: tuple[RunId, int, int], tries: int = 10) -> None:
         """Interrupt a call, or try again later if it cannot be interrupted at the moment."""
@@ -303,6 +316,9 @@ class Executor:
 
     def _schedule(self, job: Job) -> None:
         call = job.calls[job.position]
+        if call.amounts and not job.dropped and not self.admission.admit(job):
+            self._without_slot.add(job)
+            return
         found = self.find(call.function)
         if found is not None and found[1]:
             self._jobs.pop(job, None)  # The job is in `_jobs` if its chain began with a sync function.
@@ -314,6 +330,19 @@ class Executor:
             self._start(job)
         else:
             self._waiting.append(job)
+
+    def _free_amounts(self, job: Job) -> None:
+        with self._lock:
+            self.admission.free(job)
+            self._start_admitted()
+
+    def _start_admitted(self) -> None:
+        """Go on with the jobs that have waited for amounts."""
+        if self.admission.waiting and not self._stopped:
+            for job in self.admission.next_admitted():
+                self._without_slot.remove(job)
+                self._schedule(job)
+            self.start_waiting()
 
     def _start(self, job: Job) -> None:
         """Execute a job on a thread of its own."""
@@ -407,6 +436,8 @@ class Executor:
         job.meter = None
         if not is_async:
             self._jobs.pop(job, None)
+            if job in self.admission.held:
+                self._free_amounts(job)
         return is_async
 
     def _make_call(self, job: Job, call: Call, function: Function | None) -> bool:
@@ -440,6 +471,9 @@ class Executor:
         """Report that the function releases its slot while it waits for other steps, or that it resumes."""
         call, self._shared_s = job.calls[job.position], runtime.monotonic()
         self._outbox.append((job, CallWaiting(call.key, call.attempt, waiting), self._shared_s))
+        if (hold := self.admission.held.get(job)) is not None:
+            hold.stock.set_waiting(hold, is_waiting=waiting)
+            self._start_admitted()
 
     def report_ended(self) -> None:
         """Report the calls that have ended."""
@@ -539,6 +573,8 @@ class Executor:
             if not ended and not self._stopped:
                 self._schedule(job)
                 self.start_waiting()
+            elif job in self.admission.held:
+                self._free_amounts(job)
             self.report_ended()
 
     async def _await_calls(self, job: Job, printed: Printed) -> bool:
@@ -690,8 +726,10 @@ class Executor:
                 self._split(job, job.calls)
             else:
                 first = job.calls[0]
+                self.admission.free(job)
                 self._outbox.append((job, CallHandedBack(first.key, first.attempt, job.number), runtime.monotonic()))
         self._waiting.extend(kept)
+        self._start_admitted()
 
 
 def _is_batch(job: Job) -> bool:

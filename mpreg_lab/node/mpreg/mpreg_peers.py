@@ -54,6 +54,7 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.steps.resources import names_in
 
 from .direct_calls import DirectCalls
 from .mpreg_calls import CallNode, MpregCalls
@@ -394,7 +395,7 @@ class MpregPeers:
     def _gossip(self) -> Gossip:
         """Return a list of all live nodes."""
         ours = (member for member in self._peers.own_members if member.url)
-        nodes = {member.url: (tuple(info.name for info in member.functions), member.resources) for member in ours}
+        nodes = {each.url: (tuple(info.name for info in each.functions), _locs(each.resources)) for each in ours}
         live = [known for known in self._known.values() if known.link is not None and not known.is_expected]
         nodes |= {known.reported or known.url: known.summary for known in live}
         now_s, cluster_id = runtime.time(), self._cluster_id
@@ -505,6 +506,11 @@ class MpregNode:
         return tuple(functions), tuple(sorted({name for names in self.offers for name in names}))
 
 
+def _locs(resources: Iterable[Resource]) -> tuple[Resource, ...]:
+    """Return resources as MPREG nodes know them: without amounts."""
+    return tuple(sorted(names_in(resources)))
+
+
 def offers_of(member: Member) -> Sequence[tuple[tuple[FunctionName, ...], tuple[Resource, ...]]]:
     """Return the functions that a node offers, for each set of resources.
 
@@ -514,9 +520,9 @@ def offers_of(member: Member) -> Sequence[tuple[tuple[FunctionName, ...], tuple[
     everything = tuple(info.name for info in member.functions)
     sets: dict[tuple[Resource, ...], tuple[FunctionName, ...]] = {}
     for info in member.functions:
-        if info.resources:
-            sets[info.resources] = (*sets.get(info.resources, ()), info.name)
-    sets[member.resources] = everything
+        if locs := _locs(info.resources):
+            sets[locs] = (*sets.get(locs, ()), info.name)
+    sets[_locs(member.resources)] = everything
     return [(functions, resources) for resources, functions in sets.items()]
 
 

@@ -106,6 +106,7 @@ def _table(rows: Iterable[Sequence[object]], columns: list[str]) -> pd.DataFrame
     examples={
         "%mpreg start 3": "node-1, node-2 and node-3, in the variable `cluster`",
         "%mpreg start ingest=csv work=gpu,model": "two nodes with resources",
+        "%mpreg start a=gpu:2 b=vram:16": "resources with amounts, which steps hold while they run",
     },
 )
 def _start(
@@ -295,10 +296,17 @@ def _clear_memory(notebook: Notebook, cluster: str | None) -> None:
     LocalCluster.add,
     node=PARAMETERS["node"]._replace(text="The name of the node, or NAME=RESOURCE,RESOURCE", suggests=""),
 )
-def _add(notebook: Notebook, node: str, resources: list[str] | None = None, *, cluster: str | None = None) -> None:
+def _add(
+    notebook: Notebook,
+    node: str,
+    resources: list[str] | None = None,
+    *,
+    slots: int | None = None,
+    cluster: str | None = None,
+) -> None:
     name, _, also = node.partition("=")
     resources = [*names(also), *(resources or ())]
-    notebook.local_cluster(cluster).add(name, resources)
+    notebook.local_cluster(cluster).add(name, resources, slots=slots)
     notebook.say(f"added {name}, which holds {', '.join(resources)}" if resources else f"added {name}")
 
 

@@ -26,6 +26,7 @@ from mpreg_lab.notebook.workflow.magic import run_cell
 from mpreg_lab.notebook.workflow.options import WorkflowOptions
 from mpreg_lab.notebook.workflow.reading import WorkflowCell
 from mpreg_lab.support.remarks import noting_doubts
+from mpreg_lab.workflow.steps.resources import covers
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, signature
 from mpreg_lab.workflow.steps.text import plain as plain_text
 
@@ -55,7 +56,7 @@ class FunctionsCell(NamedTuple):
         code, names = self._read()
         there = target.nodes
         for node in nodes:
-            missing = set(resources) - set(there[node].resources) if node in there else ()
+            missing = [each for each in resources if node in there and not covers(there[node].resources, (each,))]
             if missing:
                 raise MagicError(
                     f"node {node!r} already exists and does not hold {', '.join(sorted(missing))}. "
@@ -130,6 +131,7 @@ cache, and if a line has resources or options:
   name = function(...)    A step. %mpreg functions lists the functions
   [f(x) for x in xs]      One step for each x: scores[0], scores[1], ...
   @ "gpu"  @ ("a", "b")   The node must have these resources
+  @ {"gpu": 0.5}          The step holds this amount while it runs
 OPTIONS
 
 Afterwards, with -o run:

@@ -35,7 +35,7 @@ class Deadlines:
 
     Attributes:
         is_used: Whether a timer was ever set. Until then, the scheduler saves its calls for each step.
-        patience: When a step stops waiting for a suitable node, by its key and its latest attempt.
+        patience: Since when a step has waited for a suitable node, by its key and its latest attempt.
         pauses: Until when no step of a function is sent, because a service has asked for that.
     """
 
@@ -76,12 +76,17 @@ class Deadlines:
         self.is_used = True
         self.pauses[function] = max(until_s, self.pauses.get(function, until_s))
 
-    def wait_for_node(self, key: int, now_s: float) -> bool:
-        """Return whether the step may wait for a suitable node. If so, set a timer to place it again."""
+    def wait_for_node(self, key: int, now_s: float, for_retries_s: float = 0.0) -> bool:
+        """Return whether the step may wait for a suitable node. If so, set a timer to place it again.
+
+        Args:
+            for_retries_s: How long it waits if it has no `wait_for`.
+        """
         wait_for_s = self._steps[key].wait_for_s
-        if wait_for_s is None:
+        if wait_for_s is None and not for_retries_s:
             return False
-        until_s = self.patience.setdefault((key, self._attempts.number[key]), now_s + wait_for_s)
+        since_s = self.patience.setdefault((key, self._attempts.number[key]), now_s)
+        until_s = since_s + (for_retries_s if wait_for_s is None else wait_for_s)
         if until_s - now_s < _EARLY_S:
             return False
         self.place_at(key, min(until_s, now_s + LOOK_AGAIN_S))

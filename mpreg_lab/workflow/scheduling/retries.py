@@ -9,6 +9,7 @@ from datetime import UTC, timedelta
 from typing import Any
 
 from mpreg_lab import errors
+from mpreg_lab.errors import MpregError
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.step_options import RAISE, class_name
@@ -20,6 +21,8 @@ QUIET_DELAY_S = 60.0
 LONGEST_DELAY_S = 86_400.0
 """If it asks for more than this, its step is not retried. The header may be a time since 1970."""
 _MOST_CAUSES = 4
+_LONGEST_PATIENCE_S = 60.0
+"""For a node that is gone, unless the step has `wait_for`."""
 _MOST_DOUBLINGS = 60
 _PLACES: dict[str, Callable[[Any], Any]] = {
     "retry_after": lambda value: value,
@@ -58,6 +61,23 @@ def delay_s(step: Step, attempt: int, asked_s: float | None, chance: float) -> f
     """
     backoff_s = step.backoff_s * 2.0 ** min(attempt - 1, _MOST_DOUBLINGS)
     return max(backoff_s, asked_s or 0.0) * (1 + step.jitter * chance)
+
+
+def patience_s(step: Step, attempts: int, error: MpregError) -> float:
+    """Return how long a step with retries waits for a node that is gone: as long as its further backoffs would take.
+
+    Args:
+        attempts: How often it was sent so far.
+        error: Why no node can run it.
+    """
+    if not step.retries or not isinstance(error, errors.RoutingError) or not error.gone_nodes:
+        return 0.0
+    if not (is_retried(step, errors.NodeLostError.__name__, ()) or is_retried(step, type(error).__name__, ())):
+        return 0.0
+    if error._is_restarting:
+        return _LONGEST_PATIENCE_S
+    left = range(attempts + 1, step.retries + 1)[:_MOST_DOUBLINGS]
+    return min(_LONGEST_PATIENCE_S, sum(delay_s(step, attempt, None, 0.0) for attempt in left))
 
 
 def pauses_loop(step: Step, event: Raised) -> bool:

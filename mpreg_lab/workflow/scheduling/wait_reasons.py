@@ -1,4 +1,4 @@
-"""What the steps with a limit or a rate are waiting for: one of these, a slot, or a job of their run.
+"""What the steps with a limit, a rate or amounts are waiting for: one of these, a slot, or a job of their run.
 
 The scheduler only tries the first step of a queue, so the reason for which that one is refused holds for all.
 """

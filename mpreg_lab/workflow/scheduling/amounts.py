@@ -1,0 +1,233 @@
+"""Amounts of resources: whether a node has enough left for a step, and whose turn it is. No I/O and no clock.
+
+Each attempt that needs an amount has a `Hold`. Usage is the sum of the holds, so a step that ends frees exactly what it
+has taken, even if its function or its node has changed in the meantime.
+
+Amounts are counted twice. An entry node counts its own steps in `Amounts`, to choose a node and to keep the others
+waiting in their runs. It does not know the steps of other entry nodes, so each node also has a `Stock` of its own.
+
+Without turns, a step that needs a whole GPU would wait for as long as steps come that need half. So a demand that is
+refused gets a *claim*, and later demands only take what is left beside the earlier claims. After it has been served, a
+claim goes to the end of the line. A step that waits for steps of its own suspends the turns on its node: they might be
+behind a claim that waits for that very step.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Container, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from mpreg_lab.types import NodeName, Resource
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.steps.resources import Units, joined
+
+from .ready import Demand
+
+Needs = Mapping[NodeName, Units]
+"""What a step would hold on each node that can run it and counts some of its resources."""
+_WAITS_FOR = "a free amount: "
+
+
+@dataclass(eq=False, slots=True)
+class Hold:
+    """The amounts that an attempt uses."""
+
+    stock: Stock
+    units: Units
+
+
+class Stock:
+    """The amounts of one node.
+
+    Attributes:
+        waiting: The holds whose functions wait for other steps.
+    """
+
+    def __init__(self, offered: Units) -> None:
+        self.offered = offered
+        self.used: Counter[Resource] = Counter()
+        self.waiting: set[Hold] = set()
+
+    @property
+    def in_use(self) -> tuple[Resource, ...]:
+        """What is held, such as `("gpu:1.5",)`."""
+        return tuple(sorted(joined(name, units) for name, units in self.used.items() if units))
+
+    def lacks(self, units: Units, earlier: Iterable[Units] = ()) -> Resource | None:
+        """Return a resource of which too little is left beside what earlier steps wait for. None: all fit."""
+        claimed = [] if self.waiting else list(earlier)
+        for name, needed in units.items():
+            taken = self.used[name] + sum(claim.get(name, 0) for claim in claimed)
+            if name in self.offered and taken + needed > self.offered[name]:
+                return name
+        return None
+
+    def take(self, units: Units) -> Hold:
+        """Count the amounts of an attempt."""
+        self.used.update(units)
+        return Hold(self, units)
+
+    def free(self, hold: Hold) -> None:
+        """Undo `take`."""
+        self.used.subtract(hold.units)
+        self.waiting.discard(hold)
+
+    def set_waiting(self, hold: Hold, *, is_waiting: bool) -> None:
+        """Note that a function begins or ends to wait for other steps. It keeps its amounts."""
+        if is_waiting:
+            self.waiting.add(hold)
+        else:
+            self.waiting.discard(hold)
+
+
+@dataclass(slots=True)
+class _Claim:
+    """The place in line of the steps with one demand.
+
+    Attributes:
+        needs: Only for the nodes that they may use now.
+        runs: Those in which they wait.
+    """
+
+    needs: Needs
+    runs: set[RunAmounts] = field(default_factory=set)
+    is_served: bool = False
+
+
+class Amounts:
+    """The amounts that the runs of one entry node hold and wait for.
+
+    Attributes:
+        stocks: Those of the nodes that offer amounts.
+        claims: In the order of their turns.
+        on_free: Called when a step that was refused may now fit.
+    """
+
+    def __init__(self, needs_of: Callable[[Step], Needs] = lambda _: {}) -> None:
+        self.needs_of = needs_of
+        self.stocks: dict[NodeName, Stock] = {}
+        self.claims: dict[Demand, _Claim] = {}
+        self.on_free: Callable[[], object] = lambda: None
+
+    def offer(self, node: NodeName, units: Units) -> None:
+        """Note what a node offers now."""
+        if node in self.stocks:
+            self.stocks[node].offered = units
+        elif units:
+            self.stocks[node] = Stock(units)
+
+    def forget(self, node: NodeName) -> None:
+        """Forget a node that has left, unless steps that were sent to it have not ended yet."""
+        if node in self.stocks and not self.stocks[node].in_use:
+            del self.stocks[node]
+
+
+class Request:
+    """One try to place a step that needs amounts.
+
+    Attributes:
+        asked: What it needs on the nodes that were considered.
+        reason: What it waits for. Empty: a node has enough.
+    """
+
+    def __init__(self, amounts: Amounts, run: RunAmounts, demand: Demand, needs: Needs) -> None:
+        self.demand = demand
+        self.asked: dict[NodeName, Units] = {}
+        self._stocks, self._needs = amounts.stocks, needs
+        self._lacking: Resource | None = None
+        self._has_room = False
+        self._earlier: list[Needs] = []
+        for other, claim in amounts.claims.items():
+            if other == demand and run in claim.runs:
+                break
+            self._earlier.append(claim.needs)  # A run that is new in the line stands behind those with its demand.
+
+    @property
+    def reason(self) -> str:
+        return "" if self._has_room or self._lacking is None else _WAITS_FOR + self._lacking
+
+    def is_refused_by(self, node: NodeName) -> bool:
+        """Return whether a node has too little left."""
+        if (units := self._needs.get(node)) is not None:
+            self.asked[node] = units
+            earlier = [needs[node] for needs in self._earlier if node in needs]
+            if (name := self._stocks[node].lacks(units, earlier)) is not None:
+                self._lacking = joined(name, units[name])
+                return True
+        self._has_room = True
+        return False
+
+
+class RunAmounts:
+    """The holds and claims of one run.
+
+    Attributes:
+        stocks: See Amounts. If it is empty, no method needs to be called.
+        held: The holds by the keys of their steps.
+        claimed: The demands for which it stands in line.
+    """
+
+    __slots__ = ("_amounts", "claimed", "held", "needs_of", "stocks")
+
+    def __init__(self, amounts: Amounts) -> None:
+        self._amounts, self.stocks, self.needs_of = amounts, amounts.stocks, amounts.needs_of
+        self.held: dict[int, Hold] = {}
+        self.claimed: set[Demand] = set()
+
+    def request(self, demand: Demand, needs: Needs) -> Request:
+        """Begin a try to place a step. `take` or `wait` ends it."""
+        return Request(self._amounts, self, demand, needs)
+
+    def take(self, key: int, node: NodeName, request: Request) -> None:
+        """Count a step that is sent to a node."""
+        if node in request.asked:
+            self.held[key] = self.stocks[node].take(request.asked[node])
+        if (claim := self._amounts.claims.get(request.demand)) is not None and self in claim.runs:
+            claim.is_served = True
+
+    def wait(self, request: Request) -> None:
+        """Stand in line for a step that no node has taken."""
+        claims, demand = self._amounts.claims, request.demand
+        claim = claims.setdefault(demand, _Claim(request.asked))
+        self.claimed.add(demand)
+        claim.runs.add(self)
+        if claim.is_served or claim.needs != request.asked:
+            if claim.is_served:
+                claims[demand] = claims.pop(demand)
+            claim.needs, claim.is_served = request.asked, False
+            self._amounts.on_free()
+
+    def step_aside(self, demand: Demand) -> None:
+        """Give up the claim of steps that could not use their turn, because a limit or a rate holds them back."""
+        if self._amounts.claims.pop(demand, None) is not None:
+            self._amounts.on_free()
+
+    def keep_only(self, demands: Container[Demand]) -> None:
+        """Leave the line for all other demands. A claim that no step uses would block others forever."""
+        claims = self._amounts.claims
+        for demand in [demand for demand in self.claimed if demand not in demands]:
+            self.claimed.remove(demand)
+            if (claim := claims.get(demand)) is not None:
+                claim.runs.discard(self)
+                if not claim.runs:
+                    del claims[demand]
+                self._amounts.on_free()
+
+    def free(self, key: int) -> None:
+        """Free the amounts of a step that its node no longer has, if it holds any."""
+        if (hold := self.held.pop(key, None)) is not None:
+            hold.stock.free(hold)
+            if self._amounts.claims:
+                self._amounts.on_free()
+
+    def set_waiting(self, key: int, *, is_waiting: bool) -> None:
+        """See `Stock.set_waiting`."""
+        if (hold := self.held.get(key)) is not None:
+            hold.stock.set_waiting(hold, is_waiting=is_waiting)
+            self._amounts.on_free()
+
+
+def awaited_amount(reason: str) -> Resource | None:
+    """Return the resource, such as `"gpu:0.5"`, that a text in `StepTable.waits_for` names. None: it names none."""
+    return Resource(reason.removeprefix(_WAITS_FOR)) if reason.startswith(_WAITS_FOR) else None
