@@ -363,8 +363,10 @@ class AsyncClient:
             RoutingError: If no node has the function.
             Exception: The exception that the function raised.
         """
-        step = Step(StepName(function), FunctionName(function), args, kwargs)
-        if self._session.sends_bytes and (call := self.call_now(step, waits=True)) is not None:
+        return await self._call(Step(StepName(function), FunctionName(function), args, kwargs))
+
+    async def _call(self, step: Step, *, needs_run: bool = False) -> Any:
+        if self._session.sends_bytes and not needs_run and (call := self.call_now(step, waits=True)) is not None:
             await wait_async(call, call.on_end)
             if call.answer is not None:
                 return result_in_coroutine(call)
@@ -880,8 +882,7 @@ class AsyncCallOptions:
             Exception: The exception that the function raised.
         """
         step = Step(function, function, args, kwargs, **self._options)
-        run = await self._client.begin(Workflow((step,)), None, [], waits=True, listed=False)
-        return await result_of_call(run)
+        return await self._client._call(step, needs_run=not self._options.keys() <= {"resources", "node"})
 
 
 def result_in_coroutine(call: SingleCall) -> Any:

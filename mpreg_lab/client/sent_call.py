@@ -25,8 +25,13 @@ _SEE_RUN = CallReturned(0, 1, 0.0, 0.0, 0.0)
 """The answer of a call whose outcome is that of its run."""
 
 
+def plan_of_call(step: Step) -> Plan:
+    """Return the plan of a run that has only this step."""
+    return plan_of(Workflow((step,)), {step.name: 0}, ((),))
+
+
 class SentCall(SingleCall):
-    """A call that is a run of one step to its entry node, so it can wait for a slot and outlast a connection.
+    """A call in the messages of a run of one step, so it can wait for a slot and outlast a connection.
 
     Output, errors, progress and the loss of the connection are all left to `Run`.
 
@@ -84,7 +89,7 @@ class SentCall(SingleCall):
         """Build the record that the entry node has sent with the result. None: `take` has not ended the call."""
         if self._changes is None:
             return None
-        record = self._plan().record()
+        record = plan_of_call(self.step).record()
         record.apply(self._changes)
         return record
 
@@ -96,13 +101,10 @@ class SentCall(SingleCall):
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""
         # In an empty context, because the current one is not that of the caller, and may belong to a step.
-        run = self.run = Context().run(self._new_run, self.id, self._plan())
+        run = self.run = Context().run(self._new_run, self.id, plan_of_call(self.step))
         run._user_line = self._user_line
         run.at_end(partial(self.end, _SEE_RUN))
         return run
-
-    def _plan(self) -> Plan:
-        return plan_of(Workflow((self.step,)), {self.step.name: 0}, ((),))
 
     def result(self) -> Any:
         if self.run is None or self.answer is not _SEE_RUN:

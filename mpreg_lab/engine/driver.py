@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager, nullcontext
 import msgspec
 
 from mpreg_lab.errors import MpregError
-from mpreg_lab.types import ClockTime
+from mpreg_lab.types import ClockTime, NodeName
 from mpreg_lab.workflow.record import FaultNote
 from mpreg_lab.workflow.scheduling.events import Abort, Cancel, Event, Execute, Tick
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
@@ -38,6 +38,7 @@ class Driver:
         on_loop: Calls a function on the event loop, if the driver is used on other threads too.
         live: Whether to call `publish` regularly, not only when the run ends.
         is_call: Whether the run is a single call, which is published less often.
+        began_s: When the run began, on the clock of the loop. None: now.
         loop: The event loop for timers. None: the running one.
     """
 
@@ -53,6 +54,7 @@ class Driver:
         on_loop: Callable[[Callable[[], object]], object] = lambda function: function(),
         live: bool = True,
         is_call: bool = False,
+        began_s: float | None = None,
         loop: asyncio.AbstractEventLoop | None = None,
     ) -> None:
         self.scheduler = scheduler
@@ -68,7 +70,7 @@ class Driver:
         self._live_s = CALL_LIVE_S if is_call else LIVE_S
         self._loop = loop or asyncio.get_running_loop()
         self._clock = self._loop.time
-        self._origin_s = self._clock()
+        self._origin_s = self._clock() if began_s is None else began_s
         self.began_s = ClockTime(self._origin_s if self._clock == self._loop.time else self._loop.time())
         """When the run began, on the clock of the loop."""
         self._over = False
@@ -86,6 +88,10 @@ class Driver:
 
     def start(self) -> None:
         self._carry_out(self.scheduler.start(self.now_s))
+
+    def start_late(self, node: NodeName | None, sent_s: float) -> None:
+        """See `RunScheduler.start_late`."""
+        self._carry_out(self.scheduler.start_late(node, self.now_s if node is None else sent_s))
 
     def feed(self, events: Sequence[Event]) -> None:
         if not self._over:

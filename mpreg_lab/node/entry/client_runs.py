@@ -8,7 +8,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakValueDictionary
 
 from mpreg_lab import runtime
@@ -53,7 +53,7 @@ from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.payload import Payload
-from mpreg_lab.workflow.model import Ref, follow
+from mpreg_lab.workflow.model import Ref, Step, follow
 from mpreg_lab.workflow.plan import Plan, make_plan
 from mpreg_lab.workflow.record import FaultNote, RunRecord, lasting
 from mpreg_lab.workflow.scheduling.ready import Demand
@@ -66,6 +66,7 @@ from .permits import PermitKeeper
 from .run_report import PastRuns
 from .run_values import RunValues
 from .sender import Sender
+from .sent_calls import PendingCall, SentCalls
 from .single_calls import SingleCalls
 
 KEPT_RUNS = 64
@@ -80,11 +81,28 @@ _CATCH_UP_S = 1.0
 """The time for the messages that have waited behind a heartbeat while the link was down. They may cancel a held run."""
 MOST_ALONE = 50_000
 """The maximum number of runs without a client, as many as one client can have. The oldest is cancelled first."""
-RunObserver = Callable[[RunId, str, RunRecord], Callable[[Message], object] | None]
-"""Called with the id, the client and the record of a new run. Returns a function for the messages to the client."""
+RunObserver = Callable[[RunId, str, RunRecord | Step], Callable[[Message], object] | None]
+"""Called with the id, the client and the record of a new run. Returns a function for the messages to the client.
+
+A single call has no record yet, so its step is passed instead.
+"""
 _SECRET_CHARACTERS = 32
 _TURN = 8
 """The number of steps that a run places before the next run gets its turn: small runs need not wait for large ones."""
+
+
+class Waiter(Protocol):
+    """Has steps that wait for a free slot. `EntryRun` implements and documents these members."""
+
+    @property
+    def id(self) -> RunId: ...
+    @property
+    def over(self) -> bool: ...
+    @property
+    def queued(self) -> int: ...
+    @property
+    def demands(self) -> Collection[Demand]: ...
+    def use_slots(self, demand: Demand, most: int) -> bool: ...
 
 
 @dataclass(slots=True, eq=False)
@@ -138,6 +156,9 @@ class ClientRuns:
         self._life = runtime.token_hex(8)
         self._served: dict[RunId, _Served] = {}
         self._single = SingleCalls(sender, router, background, lock)
+        self._sent = SentCalls(
+            sender, router, lock, continue_as_run=self._continue_call, answer=self._answer, waits=self._wait_for_slot
+        )
         self._ended: dict[bool, OrderedDict[RunId, None]] = {True: OrderedDict(), False: OrderedDict()}
         """The ended runs, by whether their clients have requested to keep them."""
         self._lenders: WeakValueDictionary[RunId, RunValues] = WeakValueDictionary()
@@ -153,7 +174,7 @@ class ClientRuns:
         """Messages that have overtaken the Submit of their run."""
         self._outcomes: dict[RunId, list[tuple[NodeName, Sequence[Outcome]]]] = {}
         """Outcomes that are processed before the lock is released, with their nodes."""
-        self._waiting: dict[Demand, dict[RunId, EntryRun]] = {}
+        self._waiting: dict[Demand, dict[RunId, Waiter]] = {}
         """For each demand, the runs with steps that wait for a free slot. The first one gets the next slot."""
         router.on_free = self._slots_are_free
         self._permits = PermitKeeper(self._slots_are_free, sender.await_end, background, lock, self._waiting)
@@ -183,15 +204,15 @@ class ClientRuns:
         }
 
     def __contains__(self, run: object) -> bool:
-        return run in self._served
+        return run in self._served or run in self._sent
 
     def __len__(self) -> int:
-        return len(self._served)
+        return len(self._served) + len(self._sent)
 
     @property
     def are_needed(self) -> bool:
         """Whether a client has a run here, or an answer that it has not confirmed."""
-        return bool(self._served or self._answered)
+        return bool(self._served or self._sent or self._answered)
 
     @property
     def queued(self) -> int:
@@ -212,7 +233,8 @@ class ClientRuns:
             if has_expired(RunId(submit.u)):
                 raise RunCancelledError("the run has timed out before it began")
             with self._lock:
-                self._admit(peer, submit, plan, send).start(self._faults)
+                self._check_admission(peer, submit)
+                self._serve(peer, submit, plan, send).start(self._faults)
                 if submit.open and peer in self._early:
                     for message in self._early.pop(peer):
                         self._on_append(peer, message)
@@ -230,6 +252,7 @@ class ClientRuns:
         If the fault lasts, it is also recorded with the runs that start before it ends.
         """
         with self._lock:
+            self._sent.make_runs_where()
             self._faults = lasting((*self._faults, fault))
             for served in list(self._served.values()):
                 served.run.note(fault)
@@ -244,6 +267,8 @@ class ClientRuns:
     def take_outcomes(self, run: RunId, node: NodeName, outcomes: Sequence[Outcome]) -> None:
         """Process the outcomes of calls that a node has executed."""
         with self._lock:
+            if run in self._sent and outcomes and self._sent.take_outcomes(run, node, outcomes):
+                return
             if run in self._served:
                 # Later, because other nodes of this process may report at the same time.
                 if not self._outcomes:
@@ -271,7 +296,9 @@ class ClientRuns:
     def has_remote_client(self, run: RunId) -> bool:
         """Whether results of the run are sent to its client as bytes."""
         served = self._served.get(run)
-        return served is not None and (served.peer is None or not served.peer.connection.carries_objects)
+        if served is None:
+            return run in self._sent
+        return served.peer is None or not served.peer.connection.carries_objects
 
     def lost(
         self, name: NodeName, unsent: Collection[Calls] = (), reason: str = "", *, is_member: bool = False
@@ -284,6 +311,7 @@ class ClientRuns:
         """
         crash = self.crash_of(name)
         with self._lock:
+            self._sent.make_runs_where()
             for served in list(self._served.values()):
                 served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
             self._single.lost(name, unsent, reason)
@@ -291,6 +319,7 @@ class ClientRuns:
     def note_starts(self, node: NodeName, journal: Crash) -> None:
         """Record the calls that a blocked node is making, according to its journal."""
         with self._lock:
+            self._sent.make_runs_where(lambda call: call.node == node)
             for served in list(self._served.values()):
                 if not served.run.over:
                     served.run.note_starts(node, journal)
@@ -298,6 +327,7 @@ class ClientRuns:
     def is_running_on(self, node: NodeName, journal: Crash) -> bool:
         """Whether a node is making a call whose outcome is expected here, according to its journal."""
         with self._lock:
+            self._sent.make_runs_where(lambda call: call.node == node)
             return any(served.run.is_running_on(node, journal) for served in self._served.values())
 
     def time_out(self, run: RunId, key: int, attempt: int, ran_s: float) -> None:
@@ -325,7 +355,7 @@ class ClientRuns:
                 values = self._lenders.get(run_id) if served is None else served.run.values
                 if values is not None and not values.is_abandoned:
                     values.reconcile(node, names)
-                elif run_id not in self._single:
+                elif run_id not in self._single and run_id not in self._sent:
                     self._sender.forget_calls(run_id, (node,))
 
     def closed(self, peer: Peer) -> None:
@@ -337,6 +367,7 @@ class ClientRuns:
             hold_s, end_s = max(0.0, KEEP_S - beat.silent_s), max(0.0, WAIT_S - beat.silent_s)
         with self._lock:
             self._early.pop(peer, None)
+            self._sent.make_runs_where(lambda call: call.peer is peer)
             if self._answered and peer.lost and not self._stopped:
                 self._forget_answers_later(peer, end_s)
             else:
@@ -362,6 +393,7 @@ class ClientRuns:
     def stop(self) -> None:
         """Cancel all runs and accept no new ones."""
         with self._lock:
+            self._sent.make_runs_where()
             self._stopped = True
             self._stop_all_waiting()
             self._permits.stop()
@@ -380,11 +412,14 @@ class ClientRuns:
             for served in self._served.values():
                 served.run.abandon()
             self._served.clear()
+            self._sent.abandon()
             self._runs_by_peer.clear()
 
     # --- messages ---
 
     def _on_submit(self, peer: Peer, submit: Submit) -> None:
+        if submit.is_call and self._begin_call(peer, submit):
+            return
         served = self._served.get(submit.u)
         if submit.u in self._answered:
             self._answer_again(peer, submit.u)
@@ -399,6 +434,40 @@ class ClientRuns:
         elif served.run.report.done is not None:
             self._lock.send(partial(_post, peer, served.run.report.done))
         # Otherwise, the run continues, and its RunDone is the reply to both messages.
+
+    def _begin_call(self, peer: Peer, submit: Submit) -> bool:
+        """Begin a call without a run. Return False if it needs one, or is known already."""
+        run_id = submit.u
+        with self._lock:
+            self._sent.make_runs((run_id,))
+            is_known = run_id in self._served or run_id in self._answered or run_id in self._past
+            is_usual = not (peer.text or peer.direct or peer in self._away or self._faults)
+            if is_known or not is_usual or len(self._answered) >= MOST_KEPT_RUNS:
+                return False
+            try:
+                self._check_admission(peer, submit)
+            except MpregError:
+                return False
+            if not self._sent.accepts(submit):
+                return False
+            self._sent.begin(PendingCall(submit, peer, self._observers_of(peer, submit, None), self._lock.loop.time()))
+            return True
+
+    def _observers_of(self, peer: Peer, submit: Submit, record: RunRecord | None) -> list[Callable[[Message], object]]:
+        about = submit.workflow.steps[0] if record is None else record
+        found = [observe(submit.u, peer.name, about) for observe in self._observers]
+        return [observer for observer in found if observer is not None]
+
+    def _continue_call(self, call: PendingCall) -> None:
+        plan = make_plan(call.submit.workflow, call.submit.needs)
+        self._serve(call.peer, call.submit, plan, None, call).continue_call(call)
+
+    def _answer(self, call: PendingCall, done: RunDone) -> None:
+        self._answered.add(done, call.peer)
+        self._past.add(done.u)  # A duplicate of its Submit may arrive late.
+        for observe in call.observers:
+            self._lock.send(partial(observe, done))
+        self._lock.send(partial(_post, call.peer, done))
 
     def _answer_again(self, peer: Peer, run_id: RunId) -> None:
         with self._lock:
@@ -435,6 +504,7 @@ class ClientRuns:
         unknown: list[RunId] = []
         past: list[RunId] = []
         with self._lock:
+            self._sent.make_runs(message.runs)
             for run_id, seen in message.runs.items():
                 log = self._attach(peer, run_id) or self._past.log(run_id)
                 if (done := self._answered.attach(run_id, peer)) is not None:
@@ -456,6 +526,7 @@ class ClientRuns:
 
     def _on_cancel(self, peer: Peer, message: Cancel) -> None:
         with self._lock:
+            self._sent.make_runs((message.run,))
             served = self._of(peer, message.run)
             if served is not None:
                 served.run.cancel(RunCancelledError("the run was cancelled"))
@@ -505,6 +576,7 @@ class ClientRuns:
     def _forget_for(self, peer: Peer, run_id: RunId) -> None:
         if self._answered.forget(run_id):
             return
+        self._sent.make_runs((run_id,))
         served = self._of(peer, run_id)
         if served is not None and not served.run.over:
             served.run.cancel(RunCancelledError("the run was forgotten before its end"))
@@ -521,7 +593,7 @@ class ClientRuns:
 
     # --- start and end ---
 
-    def _admit(self, peer: Peer, submit: Submit, plan: Plan, send: Callable[[Message], None] | None) -> EntryRun:
+    def _check_admission(self, peer: Peer, submit: Submit) -> None:
         if self._stopped:
             raise ClusterError(f"node {self._sender.name!r} is stopping")
         if submit.keep and len(submit.u) < _SECRET_CHARACTERS:
@@ -532,6 +604,15 @@ class ClientRuns:
         _check_settings(peer, submit.settings)
         self._calls.check_room()
 
+    def _serve(
+        self,
+        peer: Peer,
+        submit: Submit,
+        plan: Plan,
+        send: Callable[[Message], None] | None,
+        call: PendingCall | None = None,
+    ) -> EntryRun:
+        """Build a run that has not started. `call` is what it continues."""
         observers: list[Callable[[Message], object]] = []
 
         def tell(message: Message) -> None:
@@ -558,12 +639,12 @@ class ClientRuns:
             memory=self._memory,
             history=self._history,
             kept=submit.keep,
+            began_s=None if call is None else call.began_s,
             waits=self._wait_for_slot,
             throttles=self._permits.throttles,
         )
         if submit.local is None:
-            started = (observe(run.id, peer.name, run.record) for observe in self._observers)
-            observers.extend(observer for observer in started if observer is not None)
+            observers += self._observers_of(peer, submit, run.record) if call is None else call.observers
         served = self._served[run.id] = _Served(run, peer, submit.is_call)
         self._runs_by_peer.setdefault(peer, set()).add(run.id)
         return run
@@ -654,7 +735,7 @@ class ClientRuns:
 
     # --- slots ---
 
-    def _wait_for_slot(self, run: EntryRun) -> None:
+    def _wait_for_slot(self, run: Waiter) -> None:
         for demand in run.demands:
             runs = self._waiting.setdefault(demand, {})
             if not runs:
@@ -711,6 +792,7 @@ class ClientRuns:
     def _hold_runs_of(self, peer: Peer) -> None:
         """Hold the runs of a connection if its client is away. Otherwise, let them go on."""
         with self._lock:
+            self._sent.make_runs_where(lambda call: call.peer is peer)
             for run_id in sorted(self._runs_by_peer.get(peer, ())):
                 if (served := self._served.get(run_id)) is not None:
                     served.run.hold(is_held=peer in self._away)

@@ -80,6 +80,7 @@ from .run_report import RunReport
 from .run_values import RunValues
 from .run_versions import RunVersions
 from .sender import Sender
+from .sent_calls import PendingCall
 
 
 class EntryRun:
@@ -93,6 +94,7 @@ class EntryRun:
         nodes: The nodes of the cluster, in order.
         kept: Whether the run continues when its client loses the connection.
         waits: Called with this run when its steps wait for a free slot. Call `use_slots` when a slot may be free.
+        began_s: When the run began, on the clock of the loop. None: now.
         throttles: The limits and rates of all runs of the coordinating node.
         lock: The lock of the coordinating node. The caller of each method holds it, except for coroutines.
     """
@@ -113,6 +115,7 @@ class EntryRun:
         throttles: Throttles,
         history: StepHistory,
         kept: bool = False,
+        began_s: float | None = None,
         waits: Callable[[EntryRun], object] = lambda _: None,
     ) -> None:
         self.id = submit.u
@@ -182,6 +185,7 @@ class EntryRun:
             on_loop=lock.send,
             live=not self.report.shared,
             is_call=submit.is_call,
+            began_s=began_s,
             loop=lock.loop,
         )
         permits.began_s = float(self._driver.began_s)
@@ -215,6 +219,15 @@ class EntryRun:
         self._measure(reuse)
         for fault in faults:
             self._driver.note(fault)
+
+    def continue_call(self, call: PendingCall) -> None:
+        """Start the run from the state of a call that had none so far."""
+        sent_s = call.sent_s - call.began_s
+        if call.node is not None:
+            self._calls.note_sent(call.node, sent_s)
+        self._driver.start_late(call.node, sent_s)
+        if call.started_s is not None:
+            self._driver.feed([Began(self._driver.now_s, 0, 1, call.started_s - call.began_s)])
 
     @property
     def count(self) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.background import Background
@@ -15,8 +15,6 @@ from mpreg_lab.workflow.scheduling.throttles import Permit, Throttle, Throttles
 
 if TYPE_CHECKING:
     from mpreg_lab.workflow.scheduling.ready import Demand
-
-    from .entry_run import EntryRun
 
 _LOOK_S = 0.02
 _FIRST_PATIENCE_S = 1.0
@@ -37,7 +35,7 @@ class PermitKeeper:
 
     Args:
         on_free: Called with the lock when steps that a limit or rate has refused may be allowed.
-        waiting: The runs that have steps waiting, by their demands.
+        waiting: The runs that have steps waiting, by their demands. Those with a limit are `EntryRun` objects.
     """
 
     def __init__(
@@ -46,7 +44,7 @@ class PermitKeeper:
         await_end: AwaitEnd,
         background: Background,
         lock: StateLock,
-        waiting: Mapping[Demand, Mapping[RunId, EntryRun]],
+        waiting: Mapping[Demand, Mapping[RunId, Any]],
     ) -> None:
         self.throttles = throttles = Throttles()
         self._await_end, self._background, self._lock = await_end, background, lock

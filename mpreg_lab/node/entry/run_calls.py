@@ -221,6 +221,11 @@ class RunCalls:
         for (node, settings), items in sent.items():
             self._send_calls(node, items, settings, now_s)
 
+    def note_sent(self, node: NodeName, sent_s: float) -> None:
+        """Note that the only step has left in the first message of the run, before this object existed."""
+        self._sent[0] = sent_s, next(self._values.numbers)
+        self._values.nodes.add(node)
+
     def _singly(self, todo: list[Execute | Abort]) -> Iterator[Execute | Abort]:
         """Take apart the batches in which a call may need another version of its function."""
         for item in todo:
@@ -568,7 +573,7 @@ class RunCalls:
         was_sent = self._sent[key] is not _NOT_SENT
         opening_s = 0.0
         if was_sent and is_sent:
-            opening_s, one_way_s = self._transit_s(node, key, _on_node_s(outcome), now_s)
+            opening_s, one_way_s = self._transit_s(node, key, on_node_s(outcome), now_s)
             ended_s -= one_way_s
         may_be_large = outcome.ran_s > _TOO_BRIEF_S or outcome.value is None or outcome.cached
         if (was_sent or may_be_large) and self._scheduler.attempts.is_current(key, outcome.attempt):
@@ -589,8 +594,7 @@ class RunCalls:
         if opening_s:
             usage = _with_opening(usage, opening_s)
         started_s, printed = ended_s - outcome.ran_s, outcome.printed
-        report_s = 0.0 if outcome.value is None else outcome.value.packed_bytes / RESULT_BYTES_PER_S
-        report_s = min(report_s, _LONGEST_REPORT_S)
+        report_s = report_time_s(outcome)
         is_cached = outcome.cached or (self._cell is not None and self._is_part_of_cached(key))
         return Returned(
             now_s, key, outcome.attempt, started_s, ended_s, value, printed, known_s, is_cached, usage, report_s
@@ -663,7 +667,7 @@ class RunCalls:
                     usage.in_bytes = self._received_bytes(key, node)
                 ended_s = now_s - outcome.idle_s
                 if is_sent:
-                    opening_s, one_way_s = self._transit_s(node, key, _on_node_s(outcome), now_s)
+                    opening_s, one_way_s = self._transit_s(node, key, on_node_s(outcome), now_s)
                     ended_s -= one_way_s
                     usage = _with_opening(usage, opening_s) if opening_s else usage
                 began_s = None if outcome.ran_s is None else ended_s - outcome.ran_s
@@ -745,10 +749,16 @@ class RunCalls:
         return self._rows.steps[key].name
 
 
-def _on_node_s(outcome: CallReturned | CallFailed) -> float:
+def on_node_s(outcome: CallReturned | CallFailed) -> float:
     """Return the time from the arrival of a call on its node until its outcome left."""
     packing_s = 0.0 if outcome.usage is None else outcome.usage.overhead.packing_s
     return outcome.waited_s + (outcome.ran_s or 0.0) + packing_s + outcome.idle_s
+
+
+def report_time_s(outcome: CallReturned) -> float:
+    """Return the estimated time that a node takes to send a result with its outcome."""
+    size_bytes = 0 if outcome.value is None else outcome.value.packed_bytes
+    return min(size_bytes / RESULT_BYTES_PER_S, _LONGEST_REPORT_S)
 
 
 def _with_opening(usage: Usage | None, opening_s: float) -> Usage:

@@ -189,6 +189,10 @@ class Sender:
             self._calls.executor.cancel(message.run, message.keys)
         return True
 
+    def is_own_kind(self, node: NodeName) -> bool:
+        """Whether a node is one of this package, and none of `workers`."""
+        return self._workers_of(node) is None
+
     def _workers_of(self, node: NodeName) -> Workers | None:
         for workers in self.workers:
             if node in workers:
@@ -308,6 +312,11 @@ class Sender:
             if node != self.name:
                 forget = Forget(run)
                 self._lock.send(partial(self._forget_on, node, forget), partial(self._peers.deliver, node, forget))
+
+    def forget_on(self, node: NodeName, runs: Sequence[RunId]) -> None:
+        """Discard the results of several runs on another node of this package."""
+        forget = Forget(runs[0], also=tuple(runs[1:]))
+        self._lock.send(partial(self._peers.tell, node, forget), partial(self._peers.deliver, node, forget))
 
     def _forget_on(self, node: NodeName, forget: Forget) -> None:
         if (workers := self._workers_of(node)) is None:

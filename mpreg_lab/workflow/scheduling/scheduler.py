@@ -266,6 +266,17 @@ class RunScheduler:
                 self._ready(key, now_s)
         return self._take_todo(now_s)
 
+    def start_late(self, node: NodeName | None, now_s: float) -> list[Execute | Abort]:
+        """Begin a run whose only step has been ready since 0. If a node is given, the step was sent to it at now_s."""
+        self._ready_steps.add_graph(range(1))
+        self._ready(0, 0.0)
+        if node is None:
+            return self._take_todo(now_s)
+        self._newly_ready.clear()
+        self._send(self._steps[0], 0, node, now_s)
+        self._todo.clear()
+        return []
+
     def handle(self, *events: Event) -> list[Execute | Abort]:
         """Process events. Those that are outdated, or arrive after the end of the run, have no effect.
 

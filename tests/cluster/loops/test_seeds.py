@@ -316,6 +316,8 @@ def test_a_lock_around_an_inner_loop_is_named_at_the_line_that_waits_for_it(thre
     assert told == [(__file__, outer.__code__.co_firstlineno + 7)]
 
 
+# Any item can be the first to draw. With the filter "error", the others raise the warning on their threads.
+@pytest.mark.filterwarnings("ignore:several steps")
 def test_a_loop_with_a_seed_is_not_told_to_get_one(threads):
     def use(generator):
         return generator.random()
