@@ -122,8 +122,8 @@ async def _join(
     if name in {member.name for member in described.members}:
         raise ClusterSpecError(f"the cluster already has a node {name!r}. Choose another --name")
     async with _open(wanted, name, described.cluster_id, token) as node:
-        await _check_reachable(node.member, await websocket.connect(seed, token=token, tls=wanted.tls))
-        await node.join(await websocket.connect(seed, token=token, tls=wanted.tls))
+        await _check_reachable(node.member, await websocket.connect(seed, token=token, tls=wanted.tls, direct=True))
+        await node.join(await websocket.connect(seed, token=token, tls=wanted.tls, direct=True))
         report(
             f"node {name!r} is in cluster {node.cluster_id!r} of {len(node.members)} nodes at {node.member.url}. "
             "Ctrl-C leaves"
