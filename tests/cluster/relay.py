@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import math
 import ssl
+from collections.abc import Callable
 from types import TracebackType
 from typing import Self
 from urllib.parse import urlsplit
@@ -31,6 +32,10 @@ class Relay:
         self.bytes_per_s = math.inf
         self.taken = 0
         """The number of connections that were accepted."""
+        self.refuses: Callable[[int], bool] = lambda _: False
+        """Whether a connection gets the status 502, by its number."""
+        self.ignores: Callable[[int], bool] = lambda _: False
+        """Whether a connection is never answered, by its number."""
         self._server = self._loop.call(asyncio.start_server(self._take, "127.0.0.1", 0, ssl=tls))
         self.url = f"ws{'s' * bool(tls)}://127.0.0.1:{self._server.sockets[0].getsockname()[1]}"
 
@@ -89,6 +94,12 @@ class Relay:
             writer.transport.abort()
             return
         self._writers.add(writer)
+        if (is_refused := self.refuses(self.taken)) or self.ignores(self.taken):
+            with contextlib.suppress(OSError):
+                await reader.read(65536 if is_refused else -1)
+            writer.write(b"HTTP/1.1 502 Bad Gateway\r\nContent-Length: 0\r\n\r\n" * is_refused)
+            writer.close()
+            return
         there, back = await asyncio.open_connection(self._target.hostname, self._target.port)
         self._writers.add(back)
         await asyncio.gather(self._pass_on(reader, back), self._pass_on(there, writer))

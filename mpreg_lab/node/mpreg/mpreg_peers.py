@@ -56,9 +56,11 @@ from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.steps.resources import names_in
 
+from .call_connections import LONGEST_PAUSE_S, PAUSE_S
 from .direct_calls import DirectCalls
 from .mpreg_calls import CallNode, MpregCalls
-from .mpreg_servers import LONGEST_PAUSE_S, MOST, PAUSE_S, TRIES, Address, MpregServer, MpregServers, OnSent, unique
+from .mpreg_servers import MOST, TRIES, MpregServer, MpregServers, OnSent
+from .server_connection import Address, unique
 
 SIGHTINGS_S = 10.0
 """The interval between reports about the known nodes. MPREG nodes remove a node after 30 s without a report."""

@@ -8,47 +8,27 @@ import math
 from collections import Counter
 from collections.abc import Callable
 from functools import partial
-from typing import Any, NamedTuple, Protocol
+from typing import Any, Protocol
 
 from mpreg_lab import runtime
-from mpreg_lab.errors import (
-    ClusterError,
-    ConnectError,
-    ConnectionLostError,
-    MpregError,
-    ProtocolError,
-    UnknownFunctionError,
-)
-from mpreg_lab.protocol.messages import FunctionInfo, Member, Message
-from mpreg_lab.protocol.mpreg_2026 import (
-    DESCRIBE,
-    DESCRIBE_ALL,
-    ECHO,
-    CallReply,
-    Catalog,
-    ServerStatus,
-    StatusReply,
-    call_request,
-    described,
-    read,
-    status_request,
-)
+from mpreg_lab.errors import ConnectError, ConnectionLostError, MpregError, UnknownFunctionError
+from mpreg_lab.protocol.messages import FunctionInfo, Member
+from mpreg_lab.protocol.mpreg_2026 import DESCRIBE, DESCRIBE_ALL, ECHO, Catalog, ServerStatus, described
 from mpreg_lab.system.machine import allow_open_files
-from mpreg_lab.transport import websocket
-from mpreg_lab.transport.base import Connection, UnansweredError
+from mpreg_lab.transport.base import UnansweredError
 from mpreg_lab.transport.tls import TlsLike
-from mpreg_lab.types import ClusterId, Frame, FunctionName, NodeName, Resource
+from mpreg_lab.types import FunctionName, NodeName, Resource
+
+from .call_connections import ATTEMPTS, LONGEST_PAUSE_S, PAUSE_S, SLOTS, CallConnections
+from .server_connection import Address, ServerConnection
 
 MOST = 256
 """The maximum number of known MPREG nodes. It limits the connection attempts that false reports can cause."""
-PAUSE_S, LONGEST_PAUSE_S = 0.1, 5.0
 TRIES = 120
 """A node is forgotten after this many failed connection attempts in a row, which take about ten minutes."""
 
-SLOTS = 8
-"""How many calls a server gets at once at first. Each needs a connection, whose calls it executes one by one."""
 MOST_SLOTS = 1024
-"""Their number doubles up to this while they do not block the server, as those of async functions do not."""
+"""The slots double up to this while their calls do not block the server, as those of async functions do not."""
 _PROMPT_S = 0.02
 """A server is not blocked if it answers at most this much later than twice its quickest answer."""
 _DIRECT_S = 2.0
@@ -57,163 +37,15 @@ ANSWER_S = 5.0
 """How long a server may take to introduce itself and its cluster."""
 _OTHERS_S = 1.0
 """How long `join` waits for the other servers. A server that was killed remains listed for two minutes."""
-_BUSY_S = 3600.0
-"""How long a server may take to accept a connection. A function that is not async blocks it."""
 _RECENT_S = 1.0
 """A server that has replied within this time is not blocked."""
+_SILENT_S = 60.0
+"""How long a server that refuses connections may be silent on its open ones. It sends a ping every 20 s."""
 _KEEP_ALIVE_S = 8.0
 """Servers close a connection after 60 s without a frame, and firewalls earlier. Two without a reply test the link."""
 
 OnSent = Callable[[], object] | None
 """Called when a call has its slot and is sent. From then on, the function may run."""
-
-
-class Address(NamedTuple):
-    """Where to connect, and which certificates to trust there."""
-
-    url: str
-    tls: TlsLike | None = None
-
-    @property
-    def is_encrypted(self) -> bool:
-        return self.url.startswith("wss://")
-
-    async def connect(self, timeout_s: float = _BUSY_S) -> Connection:
-        """Open a connection. Raises ConnectError if that fails."""
-        return await websocket.connect(self.url, tls=self.tls, timeout_s=timeout_s)
-
-
-class ServerConnection:
-    """A connection to a server, for one request at a time.
-
-    Attributes:
-        server: The server at the other end. None: it has not identified itself.
-        frames: The number of frames that have arrived.
-    """
-
-    def __init__(self, connection: Connection, on_catalog: Callable[[Catalog], object]) -> None:
-        self._connection = connection
-        self._on_catalog = on_catalog
-        self._name = f"mpreg-lab-{unique()}"
-        self._waiting: tuple[str, asyncio.Future[StatusReply | CallReply]] | None = None
-        self._cluster_id = ClusterId("")
-        self._listed = asyncio.Event()
-        """Set when the server has sent the functions of its cluster, or the connection has ended."""
-        self.server: ServerStatus | None = None
-        self.frames = 0
-        self.ended = asyncio.Event()
-        connection.receive(self._on_frame, self._on_end)
-
-    @property
-    def closed(self) -> bool:
-        """Whether the connection has ended."""
-        return self.ended.is_set()
-
-    @property
-    def busy(self) -> bool:
-        """Whether the server still executes a request, which may have been cancelled."""
-        return self._waiting is not None
-
-    async def call(
-        self, server: ServerStatus, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any]
-    ) -> CallReply:
-        """Call a function on the server at the other end, or on one to which it forwards the call.
-
-        Raises:
-            UnserialisableResultError: If an argument has no JSON form. Nothing was sent.
-            ConnectionLostError: If the connection ends first.
-            ClusterError: If the server rejects the request.
-        """
-        u = unique()
-        reply = await self._request(u, call_request(self._name, server, u, function, args, kwargs, runtime.time()))
-        if isinstance(reply, StatusReply):
-            raise ClusterError(f"the MPREG server has rejected the call: {reply.error}")
-        return reply
-
-    async def identify(self) -> None:
-        """Ask the server for its name, and wait until it has sent the functions of its cluster.
-
-        Servers of 2025 reject the question, and `server` remains None.
-
-        Raises:
-            ConnectionLostError: If the connection ends first.
-        """
-        # Each server executes this call itself. A STATUS with a wrong `cluster_id` would be an error in its log.
-        u, unknown = unique(), ServerStatus("", ClusterId(""))
-        reply = await self._request(u, call_request(self._name, unknown, u, ECHO, (1,), {}, runtime.time()))
-        if isinstance(reply, StatusReply):
-            return
-        await self._listed.wait()
-        if self.closed:
-            raise self._lost()
-        self.server = ServerStatus(reply.responder, self._cluster_id)
-
-    async def check(self, cluster_id: ClusterId) -> None:
-        """Wait until the server replies.
-
-        Raises:
-            ConnectionLostError: If the connection ends first.
-        """
-        u = unique()
-        await self._request(u, status_request(self._name, cluster_id, u))
-
-    @property
-    def url(self) -> str:
-        """The address that it was opened to."""
-        return self._connection.peer_name
-
-    def keep_alive(self, cluster_id: ClusterId) -> None:
-        """Send a frame, so that the server does not close the connection."""
-        self._connection.send(status_request(self._name, cluster_id, unique()))
-
-    def abort(self) -> None:
-        """Close the connection immediately."""
-        self._connection.abort()
-
-    async def _request(self, u: str, frame: bytes) -> StatusReply | CallReply:
-        if self.closed:
-            raise self._lost()
-        reply: asyncio.Future[StatusReply | CallReply] = asyncio.get_running_loop().create_future()
-        self._waiting = u, reply
-        self._connection.send(frame)
-        return await reply
-
-    def _on_frame(self, frame: Frame | Message) -> None:
-        assert isinstance(frame, (str, bytes))
-        self.frames += 1
-        try:
-            match read(frame):
-                case Catalog() as catalog:
-                    self._cluster_id = catalog.cluster_id
-                    self._on_catalog(catalog)
-                    self._listed.set()
-                case StatusReply() | CallReply() as reply:
-                    self._on_reply(reply)
-        except ProtocolError:
-            self.abort()
-
-    def _on_end(self, _lost: ConnectionLostError | None) -> None:
-        self.ended.set()
-        self._listed.set()
-        if self._waiting is not None:
-            _, waiting = self._waiting
-            if not waiting.cancelled():
-                waiting.set_exception(self._lost())
-
-    def _on_reply(self, reply: StatusReply | CallReply) -> None:
-        if self._waiting is not None:
-            u, waiting = self._waiting
-            # If a server cannot read a request, its error does not repeat the `u`.
-            rejected = isinstance(reply, StatusReply) and reply.error is not None
-            if rejected or reply.u == u:
-                self._waiting = None
-                if not waiting.cancelled():
-                    waiting.set_result(reply)
-
-    def _lost(self) -> ConnectionLostError:
-        return ConnectionLostError(
-            f"the connection to {self._connection.peer_name} was closed before the reply arrived"
-        )
 
 
 class MpregServer:
@@ -226,6 +58,7 @@ class MpregServer:
         forwarded: Whether `address` belongs to another server, which forwards the calls. None: not known yet.
         available: Set while the server can be called.
         ended: The number of steps that have ended.
+        monitor: The latest connection that watches it, which is not used for calls. None: it is lost.
     """
 
     def __init__(self, servers: MpregServers, status: ServerStatus, given: Address) -> None:
@@ -239,7 +72,8 @@ class MpregServer:
         self.functions: dict[FunctionName, FunctionInfo] = {}
         self.available = asyncio.Event()
         self.ended = 0
-        self._connections: list[ServerConnection] = []
+        self.monitor: ServerConnection | None = None
+        self.connections = CallConnections(self)
         self._slots = asyncio.Semaphore(SLOTS)
         self._calls = 0
         self._running: Counter[FunctionName] = Counter()
@@ -264,7 +98,7 @@ class MpregServer:
     @property
     def running(self) -> int:
         """The number of calls that the server has not answered, including cancelled ones."""
-        return sum(connection.busy for connection in self._connections)
+        return sum(connection.busy for connection in self.connections.open)
 
     async def call(
         self, function: FunctionName, args: tuple[Any, ...], kwargs: dict[str, Any], on_sent: OnSent = None
@@ -273,6 +107,7 @@ class MpregServer:
 
         Raises:
             ConnectionLostError: If the connection ends first.
+            ConnectError: If the server runs, but has long refused all connections. Nothing was sent.
             Exception: The exception of the function.
         """
         self._calls += 1
@@ -293,20 +128,25 @@ class MpregServer:
         """Call a function that is not a step. Raises the same exceptions as `call`."""
         async with self._slots:
             connection = await self._connect()
-            self._servers.on_change()
-            if on_sent is not None:
-                on_sent()
-            sent_s = runtime.monotonic()
-            if function not in self._quick:
-                self._replied_s = -math.inf
             try:
+                self._servers.on_change()
+                if on_sent is not None:
+                    on_sent()
+                sent_s = runtime.monotonic()
+                if function not in self._quick:
+                    self._replied_s = -math.inf
                 reply = await connection.call(self.status, function, args, kwargs)
                 self._replied_s = runtime.monotonic()
                 self._shortest_s[function] = min(self._shortest_s.get(function, math.inf), self._replied_s - sent_s)
                 (self._quick.add if self._replied_s - sent_s < _RECENT_S else self._quick.discard)(function)
             except ConnectionLostError:
-                await self._connect()  # If this fails, the server has ended, and all its steps are lost.
+                # If the server has ended, that must be known before the step is repeated.
+                self._replied_s = -math.inf
+                with contextlib.suppress(MpregError):
+                    self.connections.give_back(await self._connect())
                 raise
+            finally:
+                self.connections.give_back(connection)
         return reply.value()
 
     async def _size_slots(self) -> None:
@@ -314,10 +154,14 @@ class MpregServer:
 
         A server that a sync function blocks gains nothing from more calls, which could then no longer be cancelled.
         """
-        with contextlib.suppress(MpregError):
-            while self._calls:
-                if self._calls < self.slots or self.slots >= MOST_SLOTS or not await self._grow():
-                    await asyncio.sleep(PAUSE_S)
+        while self._calls:
+            try:
+                is_short = self.slots <= self._calls and self.slots < MOST_SLOTS and not self.connections.waiting
+                has_grown = is_short and await self._grow()
+            except MpregError:
+                has_grown = False
+            if not has_grown:
+                await asyncio.sleep(PAUSE_S)
         if self.slots > SLOTS:
             self.slots, self._slots = SLOTS, asyncio.Semaphore(SLOTS)
             self._servers.announce(self)
@@ -326,7 +170,7 @@ class MpregServer:
         """Double the slots if the server is not blocked. Return whether it has."""
         if self._probe is None or self._probe.closed or self._probe.url != self.address.url:
             self._close_probe()
-            self._probe = ServerConnection(await self.address.connect(), _ignore)
+            self._probe = ServerConnection(await self.address.connect(ANSWER_S))
         probe = self._probe
         for _ in range(2):  # The first can overtake calls that have just been sent.
             sent_s = runtime.monotonic()
@@ -366,52 +210,47 @@ class MpregServer:
         """Prevent the server from closing connections, including those that wait for a forwarded call."""
         if not self._calls:
             self._close_probe()
-        for number, connection in enumerate(self._connections):
-            if number < self.slots or connection.busy or self._calls:
-                connection.keep_alive(self.status.cluster_id)
-            else:
-                connection.abort()
+        self.connections.keep_alive(self.slots)
+
+    def lose(self) -> None:
+        """Handle the end of the server."""
+        self._servers.lose(self)
 
     def disconnect(self) -> None:
-        """Close the connections for calls."""
+        """Close all connections."""
         if self._sizing is not None:
             self._sizing.cancel()
         self.slots, self._slots = SLOTS, asyncio.Semaphore(SLOTS)
         self._close_probe()
-        for connection in self._connections:
-            connection.abort()
+        self.connections.close(self._unreachable)
+        if self.monitor is not None:
+            self.monitor.abort()
+        self.monitor = None
 
     async def _connect(self) -> ServerConnection:
-        """Return a connection on which the server replies. The caller must use it immediately.
+        """Take a connection on which the server replies. The caller must use it immediately, and give it back.
 
         After a function has blocked a server for a minute, the server closes its connections without reading them. A
         call that was sent in the meantime would be lost, but a STATUS can be repeated.
         """
-        while True:
-            connection = await self._idle_connection()
-            if runtime.monotonic() - self._replied_s < _RECENT_S:
+        while self.monitor is not None:
+            connection = await self.connections.take()
+            if runtime.monotonic() - self._replied_s < _RECENT_S and not connection.closed:
                 return connection
             try:
                 await connection.check(self.status.cluster_id)
-            except ConnectionLostError:
-                await asyncio.sleep(PAUSE_S)
-                continue
-            self._replied_s = runtime.monotonic()
-            if not connection.busy:  # Another call may have taken it since the reply.
+            except BaseException as error:
+                self.connections.give_back(connection)
+                if not isinstance(error, ConnectionLostError):
+                    raise
+            else:
+                self._replied_s = runtime.monotonic()
                 return connection
+        raise ConnectionLostError(self._unreachable)
 
-    async def _idle_connection(self) -> ServerConnection:
-        self._connections = [connection for connection in self._connections if not connection.closed]
-        for connection in self._connections:
-            if not connection.busy and connection.url == self.address.url:
-                return connection
-        try:
-            connection = ServerConnection(await self.address.connect(), _ignore)
-        except ConnectError as exc:
-            self._servers.lose(self)
-            raise ConnectionLostError(str(exc)) from exc
-        self._connections.append(connection)
-        return connection
+    @property
+    def _unreachable(self) -> str:
+        return f"the server at {self.address.url} cannot be reached"
 
 
 class ServerUser(Protocol):
@@ -560,12 +399,13 @@ class MpregServers:
         """Stay connected to a server, to notice when it ends and when its cluster changes."""
         pause_s, tries = PAUSE_S, 0
         while tries < TRIES:
-            if not server.available.is_set():
-                server.functions.clear()  # It may have restarted with other functions. Reconnecting lists them.
             try:
-                # An available server that does not reply is busy. Only a refused connection shows that it has ended.
-                async with asyncio.timeout(None if server.available.is_set() else ANSWER_S):
-                    monitor = await self._reach(server)
+                if server.available.is_set():
+                    monitor = await self._reach_again(server)
+                else:
+                    server.functions.clear()  # It may have restarted with other functions. Reconnecting lists them.
+                    async with asyncio.timeout(ANSWER_S):
+                        monitor = await self._reach(server)
             except MpregError, TimeoutError:
                 self.lose(server)
                 tries += 1
@@ -573,16 +413,49 @@ class MpregServers:
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
                 continue
             pause_s, tries = PAUSE_S, 0
+            server.monitor = monitor
             try:
                 if not server.available.is_set():
                     # This also opens the first connection for calls.
                     await self._describe(server)
+                    if monitor.closed:
+                        continue
                     server.available.set()
                     self.announce(server)
                 await self._watch(server, monitor)
             finally:
                 monitor.abort()
         self._forget(server)
+
+    async def _reach_again(self, server: MpregServer) -> ServerConnection:
+        """Replace the connection that watches an available server, whose calls go on meanwhile.
+
+        A server that does not reply is busy. One that refuses connections is alive while its other connections are.
+
+        Raises:
+            MpregError: If the server has ended.
+        """
+        pause_s, late_s, refusals = PAUSE_S, ANSWER_S, 0
+        received_bytes, heard_s = -1, math.inf
+        while server.available.is_set():
+            try:
+                async with asyncio.timeout(late_s):
+                    return await self._reach(server)
+            except TimeoutError:
+                late_s *= 4  # Ever more rarely, because connections fill the backlog of a busy server.
+            except ConnectError as error:
+                refusals += 1
+                others = server.connections.open
+                if received_bytes != (received_bytes := sum(other.received_bytes for other in others)):
+                    heard_s = runtime.monotonic()
+                is_silent = not others or runtime.monotonic() - heard_s >= _SILENT_S
+                # After minutes, the operating system reports a machine that does not answer.
+                if (refusals >= ATTEMPTS and is_silent) or type(error.__cause__) is TimeoutError:
+                    raise
+                await asyncio.sleep(pause_s)
+                pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
+            server.keep_alive()
+        raise ConnectError(f"cannot connect to {server.address.url}")
 
     async def _watch(self, server: MpregServer, monitor: ServerConnection) -> None:
         """Keep the connections to a server open, until one has ended, or their link is dead."""
@@ -637,9 +510,9 @@ class MpregServers:
 
     def lose(self, server: MpregServer) -> None:
         """Handle the end of a server."""
+        server.disconnect()
         if server.available.is_set():
             server.available.clear()
-            server.disconnect()
             for node in self._nodes:
                 node.server_lost(server)
             self.on_change()
@@ -652,10 +525,16 @@ class MpregServers:
 
 async def _is_busy(server: MpregServer) -> bool:
     """Return whether a silent server accepts a new connection, and does not answer there either."""
-    try:
-        connection = ServerConnection(await server.address.connect(ANSWER_S), _ignore)
-    except ConnectError as error:
-        return isinstance(error.__cause__, UnansweredError)
+    for attempt in range(ATTEMPTS):
+        try:
+            connection = ServerConnection(await server.address.connect(ANSWER_S))
+            break
+        except ConnectError as error:
+            if isinstance(error.__cause__, UnansweredError):
+                return True
+            await asyncio.sleep(PAUSE_S * 2**attempt)
+    else:
+        return False
     try:
         await asyncio.wait_for(connection.check(server.status.cluster_id), ANSWER_S)
     except ConnectionLostError, TimeoutError:
@@ -680,12 +559,3 @@ async def _open(address: Address, on_catalog: Callable[[Catalog], object]) -> Se
         connection.abort()
         raise
     return connection
-
-
-def unique() -> str:
-    """Return a random id."""
-    return runtime.token_hex(8)
-
-
-def _ignore(_: Catalog) -> None:
-    """Ignore the functions of the cluster on connections for calls."""

@@ -273,7 +273,8 @@ def test_steps_for_a_blocked_server_run_after_it_has_closed_their_connections(th
     blocking = ours.submit(Workflow([Step("x", "block")]))
     began.wait()
     waiting = [ours.submit(Workflow([Step("x", "add", (i,))])) for i in range(20)]
-    until(lambda: ours.status().nodes[-1].running == SLOTS)
+    (joined,) = ours._launcher.mpreg_servers.available
+    until(lambda: ours.status().nodes[-1].running + joined.connections.waiting == SLOTS)
     release.set()
 
     assert blocking.wait()["x"] == "done"

@@ -22,9 +22,11 @@ class MpregCluster:
 
     Args:
         describes: Whether the servers describe their functions, as they do since February 2026.
+        listener: Options for `serve` of websockets.
     """
 
-    def __init__(self, *, describes: bool = True) -> None:
+    def __init__(self, *, describes: bool = True, **listener: Any) -> None:
+        self.listener = {"ping_interval": None} | listener
         self.describes = describes
         self.servers: dict[str, MpregServer] = {}
 
@@ -122,7 +124,7 @@ class MpregServer:
                 super().connection_made(transport)
                 transports.append(self.transport)
 
-        return await serve(self._serve, "127.0.0.1", port, ping_interval=None, create_connection=Connection)
+        return await serve(self._serve, "127.0.0.1", port, create_connection=Connection, **self._cluster.listener)
 
     async def _end(self) -> None:
         # Stop accepting first. asyncio never closes a connection that it accepts while the server closes.
