@@ -13,6 +13,7 @@ from typing import Any, Literal
 
 import msgspec
 
+from mpreg_lab.support.files import decode
 from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import files as run_files
 from mpreg_lab.workflow.record import RunRecord
@@ -82,6 +83,15 @@ def _plain(value: Any, mask: Mask, key: str = "") -> Any:
     if isinstance(value, str):
         return mask.message(value) if key in _TEXTS_OF_ERRORS else mask(value)
     return _number(value) if isinstance(value, float) else value
+
+
+def is_load_test(data: bytes) -> bool:
+    """Return whether a file is meant as a load test, even if it is damaged."""
+    try:
+        found = msgspec.json.decode(decode(data), type=dict[str, msgspec.Raw])
+        return "format" in found and msgspec.json.decode(found["format"]) == FORMAT
+    except ValueError, RecursionError:
+        return FORMAT.encode() in data.replace(b"\0", b"")
 
 
 def from_json(text: str) -> tuple[Measurement, Requests]:

@@ -6,7 +6,6 @@ A command without a method of its own is described here, the others by the docst
 from __future__ import annotations
 
 import argparse
-import re
 import shlex
 import subprocess
 import sys
@@ -707,15 +706,16 @@ def _open(notebook: Notebook, file: str, *, out: str | None = None) -> SavedRun 
     Args:
         file: The file to read
     """
+    from mpreg_lab.load.files import is_load_test
+    from mpreg_lab.load.result import LoadResult
+
     path = files.user_path(file)
     try:
         data = files.read_bytes(path, signature='"mpreg_lab ')
     except OSError as exc:
         raise MagicError(f"%mpreg open: {path} cannot be read: {exc.strerror}") from exc
     run: SavedRun | LoadResult
-    if re.search(rb'"format": ?"mpreg_lab load test"', data[:200].replace(b"\0", b"")):
-        from mpreg_lab.load.result import LoadResult
-
+    if is_load_test(data):
         run = LoadResult.from_json(data)
         recent_loads.note(notebook.names, run)
     else:

@@ -11,7 +11,9 @@ def rows_of(given: Any, most: int) -> Any:
     if ("dask", "DataFrame") in kinds:
         return rows_of(given.head(most, npartitions=-1) if len(given) > most else given.compute(), most)
     if ("pandas", "DataFrame") in kinds:
-        return given.head(most).to_dict("records")
+        # The keys of a `groupby` are in the index. One without a name only numbers the rows.
+        names = [name for name in given.index.names if name is not None and name not in given.columns]
+        return given.head(most).reset_index(names).to_dict("records") if names else given.head(most).to_dict("records")
     if ("polars", "LazyFrame") in kinds:
         return given.head(most).collect().to_dicts()
     if ("polars", "DataFrame") in kinds:

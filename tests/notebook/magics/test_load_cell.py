@@ -1,5 +1,6 @@
 """`%%mpreg_load` in an IPython shell, and under nbval."""
 
+import json
 import random
 import subprocess
 import sys
@@ -140,6 +141,10 @@ def test_a_table_gives_its_rows_whatever_the_variable_is_called(shell, names):
         ("name=table", "name", [{"x": 1, "y": 3}, {"x": 2, "y": 4}]),
         ("column=table", "sum(dict(column).values())", [4, 6]),
         ("row=table.columns", "int(table[row].sum())", [3, 7]),
+        ("\"row=table.groupby('x').sum()\"", "row", [{"x": 1, "y": 3}, {"x": 2, "y": 4}]),
+        ("\"row=table.set_index(['x', 'y'])\"", "row", [{"x": 1, "y": 3}, {"x": 2, "y": 4}]),
+        ("\"row=table.set_index('x', drop=False)\"", "row", [{"x": 1, "y": 3}, {"x": 2, "y": 4}]),
+        ("row=table[::-1]", "row", [{"x": 2, "y": 4}, {"x": 1, "y": 3}]),
     ]:
         names["seen"].clear()
 
@@ -301,6 +306,13 @@ def test_a_result_is_exported_and_opened(shell, names, tmp_path):
     assert repr(names["baseline"]) == repr(names["load"])
     assert (tmp_path / "load.html").read_text() == names["load"].to_html()
     assert ".html or .json" in str(attempt(shell, f"%mpreg export '{tmp_path}/load.svg' load")[0])
+
+    edited = {"notes": "x" * 5000} | json.loads((tmp_path / "load.json").read_text())
+    (tmp_path / "edited.json").write_text(text := json.dumps(edited, separators=(",", " :  ")), encoding="utf-16")
+    (tmp_path / "cut.json").write_text(text[:-10])
+    run(shell, f"%mpreg open '{tmp_path}/edited.json' -o edited")
+    assert repr(names["edited"]) == repr(names["load"])
+    assert "not a load test" in str(attempt(shell, f"%mpreg open '{tmp_path}/cut.json'")[0])
 
 
 def test_commands_without_a_variable_mean_the_last_load_tests(shell, names, tmp_path):
