@@ -405,12 +405,15 @@ class AsyncClient:
         return (await self.run(workflow_of(commands), timeout=timeout)).results
 
     async def members(self) -> tuple[Member, ...]:
-        """Return the nodes of the cluster, with their resources and functions."""
-        return (await self.describe()).members
+        """Return the nodes of the cluster, with their resources and functions. Waits for a link that is down."""
+        return (await self._described(waits=True)).members
 
     async def describe(self) -> Described:
         """Return the cluster as known to the connected node."""
-        reply = await self._session.request(Describe, waits=False)
+        return await self._described(waits=False)
+
+    async def _described(self, *, waits: bool) -> Described:
+        reply = await self._session.request(Describe, waits=waits)
         if not isinstance(reply, Described):
             raise ProtocolError(f"expected a description of the cluster, not {type(reply).__name__}")
         return reply
@@ -437,6 +440,7 @@ class AsyncClient:
 
     async def clear_cache(self) -> None:
         """Delete the results that nodes store for steps with `cache`."""
+        await self._session.wait_for_link()
         peer = await self._session.connect()
         await peer.request(ClearCache(peer.next_u()))
 

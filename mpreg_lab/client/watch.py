@@ -215,7 +215,9 @@ class RemoteWatch(StatusWatch):
     def status(self) -> ClusterStatus:
         nodes = sorted(map(self._as_stopped, self.other_nodes(())), key=lambda node: node.name)
         queued = sum(node.queued for node in nodes if node.heard)
-        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes), queued=queued)
+        ended = {name for (name, _), node in self._subscriptions.items() if node.has_ended}
+        unreached = frozenset(node.name for node in nodes if not node.heard) - ended
+        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes), queued=queued, out_of_reach=unreached)
 
     def _as_stopped(self, node: NodeStatus) -> NodeStatus:
         """Mark a node that was stopped, and only goes on coordinating its runs."""
@@ -256,6 +258,8 @@ class _Subscription:
         self._heartbeat: Heartbeat | None = None
         self.latest: Watched | None = None
         self.is_live = False
+        self.has_ended = False
+        """Whether the node has closed its connection, or its own port refuses new ones. A tunnel's proves nothing."""
         self.pending = True
         """Whether the node may still send its first status."""
         self._heard = False
@@ -286,7 +290,9 @@ class _Subscription:
         while True:
             try:
                 connection = await self._look(self._member)
-            except MpregError, OSError:
+            except (MpregError, OSError) as error:
+                is_direct = self._heartbeat is not None and not self._heartbeat.is_relayed
+                self.has_ended |= is_direct and isinstance(error.__cause__, ConnectionRefusedError)
                 # The node may have ended. Its launcher may notice this later than the end of the connection.
                 self._changed()
                 await asyncio.sleep(pause_s)
@@ -321,9 +327,11 @@ class _Subscription:
             same = {name: getattr(before, name) for name in _KEPT if getattr(message, name) is None}
             message = msgspec.structs.replace(message, **same)
         self.latest, self.is_live, self._heard = message, True, True
+        self.has_ended = False
         self._changed()
 
-    def _end(self, _: Peer) -> None:
+    def _end(self, peer: Peer) -> None:
+        self.has_ended |= self._heard and not peer.lost
         if self._heartbeat is not None:
             self._heartbeat.stop()
         self.is_live = False

@@ -242,7 +242,9 @@ class ConnectedCluster(BaseCluster):
         if not self.running:
             return None, ()
         with suppress(MpregError):
-            return tuple(self.nodes.values()), ()
+            if not self._loop.here:  # Unlike `nodes`, this does not wait for a link that is down.
+                self._members = self._loop.call(self._aio.describe()).members
+            return tuple(self._with_own_functions().values()), ()
         return (), ()
 
 

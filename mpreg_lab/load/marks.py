@@ -26,6 +26,7 @@ _DOWN = {
     NodeState.LOST: (FaultKind.LOST, "lost"),
 }
 _BACK = "is back"
+_LINK = (NodeName("client"), NodeName("cluster"))
 _TAKES_DOWN = (FaultKind.KILL, FaultKind.PAUSE, FaultKind.LOST, FaultKind.RENEW)
 _SAME_RESTART_S = 1.0
 """Requests give the time of one restart differently, by the time that they took to reach their entry node."""
@@ -46,8 +47,10 @@ class Marks:
     def __init__(self, status: ClusterStatus, on_stop: Callable[[], object]) -> None:
         self.notes: list[FaultNote] = []
         self._on_stop = on_stop
-        self._states = _states_of(status)
+        self._states = _states_of(status, {})
         """What the last status has said about each node."""
+        self._silence: FaultNote | None = None
+        """The mark of the time since which no node can be reached."""
         self._down = {name for name, state in self._states.items() if state in _DOWN}
         """The nodes whose last mark says that they are down. A fault has a mark before the status shows it."""
         self._nodes: dict[str, NodeFacts] = {}
@@ -139,7 +142,8 @@ class Marks:
         if not status.running:
             self._on_stop()
             return
-        before, states = self._states, _states_of(status)
+        self._take_silence(status)
+        before, states = self._states, _states_of(status, self._states)
         self._states = states
         self._note_nodes(status, but={name for name, state in states.items() if state is NodeState.STOPPED})
         for name, state in states.items():
@@ -155,6 +159,20 @@ class Marks:
         for name in sorted(before.keys() - states.keys() - self._down):
             self._mark(name, FaultKind.LOST, "left")
 
+    def _take_silence(self, status: ClusterStatus) -> None:
+        """Mark when no node answers although they may all be running, as when the link of this program is down."""
+        is_heard = any(node.speaks for node in status.nodes)
+        is_cut_off = not is_heard and not status.out_of_reach <= self._down
+        if is_cut_off and self._silence is None:
+            self._silence = FaultNote(runtime.monotonic(), FaultKind.CUT, "no link to the cluster", _LINK)
+            self._keep(self._silence)
+        elif not is_cut_off and self._silence is not None:
+            if is_heard:
+                self._keep(FaultNote(runtime.monotonic(), FaultKind.HEAL, "the link is back", _LINK))
+            elif self._silence in self.notes:  # The node has ended, which gets its own mark.
+                self.notes.remove(self._silence)
+            self._silence = None
+
     def _mark(self, name: NodeName, kind: FaultKind, words: str) -> None:
         self._add(FaultNote(runtime.monotonic(), kind, f"{name} {words}", (name,)))
 
@@ -163,10 +181,12 @@ def _restart_at(at_s: float, node: NodeName) -> FaultNote:
     return FaultNote(at_s, FaultKind.RENEW, f"{node} restarts after a timeout", (node,))
 
 
-def _states_of(status: ClusterStatus) -> dict[NodeName, NodeState]:
+def _states_of(status: ClusterStatus, before: dict[NodeName, NodeState]) -> dict[NodeName, NodeState]:
     states = status.states
     for node in status.nodes:
-        if states[node.name] is NodeState.SILENT and node.life is Life.ELSEWHERE:
+        if states[node.name] is NodeState.SILENT and node.name in status.out_of_reach:
+            states[node.name] = before.get(node.name, NodeState.UP)
+        elif states[node.name] is NodeState.SILENT and node.life is Life.ELSEWHERE:
             states[node.name] = NodeState.LOST  # No launcher will tell more, and it may have been the only node.
         elif states[node.name] is NodeState.SILENT and node.life is Life.MPREG:
             states[node.name] = NodeState.UP  # These servers send no status.

@@ -145,6 +145,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
         can_fault: Whether faults can be injected into links.
         notice: What the user should know besides, such as why an adaptive cluster does not shrink.
         queued: The number of steps that are ready and have not been sent to a node, in all runs.
+        out_of_reach: The nodes elsewhere that are not heard, but may be running: the link to them may be down.
     """
 
     name: str
@@ -157,6 +158,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     can_fault: bool = False
     notice: str = ""
     queued: int = 0
+    out_of_reach: frozenset[NodeName] = frozenset()
 
     __dir__ = public_dir
 

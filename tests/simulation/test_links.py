@@ -11,7 +11,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from mpreg_lab import Client, LocalCluster, Ref, Run, Step, Workflow, runtime
+from mpreg_lab import Client, LocalCluster, Ref, Run, Step, Workflow, load_test, runtime
 from mpreg_lab.errors import ConnectError, ConnectionLostError, RunCancelledError, RunTimeoutError
 from mpreg_lab.view.reports.state import headline
 
@@ -71,11 +71,11 @@ def site(simulation: Simulation, *, is_hidden: bool = False, nodes: int = 2) -> 
             yield Site(cluster, relay, client, starts, ends)
 
 
-def simulated(scenario: Callable[[Site], object], *, is_hidden: bool = False) -> None:
+def simulated(scenario: Callable[[Site], object], *, is_hidden: bool = False, nodes: int = 2) -> None:
     simulation = Simulation(1)
 
     def run() -> None:
-        with site(simulation, is_hidden=is_hidden) as here:
+        with site(simulation, is_hidden=is_hidden, nodes=nodes) as here:
             scenario(here)
 
     simulation.run(run)
@@ -316,6 +316,7 @@ def test_work_that_begins_during_an_outage_waits_for_the_link(state):
         uses = {
             "read": lambda: len(run["large"]) == 200_000 and "read",
             "run": lambda: here.client.run(Workflow([Step("s", "send", ("run", 0.0))]))["s"],
+            "members": lambda: len(here.client.members()) == 2 and "members",
             "call": lambda: here.client.call("send", "call", 0.0),
             "future": lambda: here.client.submit("send", "future", 0.0).result(),
             "map": lambda: next(here.client.map("send", ["map"], [0.0])),
@@ -358,3 +359,30 @@ def test_new_work_does_not_wait_beyond_its_timeout_or_for_a_node_that_has_ended(
         assert runtime.monotonic() - began_s < 13
 
     simulated(scenario, is_hidden=True)
+
+
+@pytest.mark.parametrize("state", OUTAGES, ids=lambda state: state.name)
+def test_a_load_test_marks_the_link_and_not_the_node_if_only_the_link_is_down(state):
+    def scenario(here: Site) -> None:
+        here.relay._network.loop.call_later(5, begin, here)
+        load = load_test(here.client, "send", args=(0, 0.5), callers=1, seconds=30, warm_up=0)
+
+        assert [fault.text for fault in load._measured.faults] == ["no link to the cluster", "the link is back"]
+        assert not load.errors
+
+    def begin(here: Site) -> None:
+        here.relay.close(state)
+        here.relay._network.loop.call_later(8, here.heal)
+
+    simulated(scenario, nodes=1)
+
+
+def test_a_load_test_marks_a_node_as_lost_whose_own_port_refuses():
+    def scenario(here: Site) -> None:
+        here.relay._network.loop.call_later(1, here.fail, State.REFUSING)
+        load = load_test(here.client, "echo", args=(0,), rate=2, seconds=10, warm_up=0)
+
+        assert [fault.text for fault in load._measured.faults] == ["node-1 lost"]
+        assert load.finding.startswith("The cluster is gone")
+
+    simulated(scenario, is_hidden=True, nodes=1)

@@ -149,3 +149,27 @@ def test_another_cluster_at_the_address_ends_the_run_at_once(node, tmp_path):
         with pytest.raises(ConnectionLostError, match="wrong or missing token"):
             run.wait(link.RELAY_REFUSED_S / 2)
         (tmp_path / "gate").touch()
+
+
+def test_cells_that_begin_during_an_outage_wait_but_the_display_of_the_cluster_does_not(cells: Cells, node):  # noqa: F811
+    with Relay(node[0]) as relay:
+        cells(f"%mpreg connect {relay.url} --token-file '{node[1]}'\ndef double(x): return 2 * x")
+        session = cells.names["cluster"]._aio._session
+        for cell in [
+            "%%mpreg_workflow\nx = echo(double(2))",
+            "%%mpreg_workflow --detach -o run\nx = double(2)",
+            "%%mpreg_parallel --always\nx = sum([double(n) for n in (1, 1)])",
+            "x = sum(cluster.map(double, [1, 1]))",
+            "x = cluster.submit(double, 2).result()",
+        ]:
+            cells("x = None")
+            relay.cut(stay=True)
+            until(lambda: not session.is_connected)
+            assert "ConnectedCluster" in repr(cells.names["cluster"])
+            healing = when(lambda: session._link.text, relay.heal)
+
+            cells(cell)
+
+            assert cells("x") == 4, cell
+            healing.join()
+            until(lambda: not session._link.text)
