@@ -25,7 +25,7 @@ PAUSE_S, LONGEST_PAUSE_S = 0.1, 5.0
 SLOTS = 8
 """How many calls a server gets at once at first. Each needs a connection."""
 ATTEMPTS = 4
-"""A server without an open connection has ended if this many attempts in a row fail, which takes 0.7 s."""
+"""Fewer failed attempts in a row say nothing about a server. These take 0.7 s."""
 _MOST_OPENING = 64
 """How many connections are opened at once. The backlog of a server has room for 100."""
 _LATE_S = 2.0
@@ -42,8 +42,7 @@ class Server(Protocol):
     status: ServerStatus
     address: Address
     monitor: ServerConnection | None
-
-    def lose(self) -> None: ...
+    available: asyncio.Event
 
 
 class CallConnections:
@@ -218,11 +217,11 @@ class CallConnections:
 
     def _judge(self, error: MpregError, refused_s: float) -> None:
         """Handle a server that has refused several attempts, and has no connection for calls."""
-        if (monitor := self._server.monitor) is None or monitor.closed:
+        if (monitor := self._server.monitor) is not None and not monitor.closed:
+            if refused_s >= _REFUSED_S:
+                self._fail(ConnectError, f"{error}. The server runs, but has refused connections for {_REFUSED_S:g} s")
+        elif not self._server.available.is_set():  # Otherwise, the attempts to replace the monitor decide.
             self._fail(ConnectionLostError, str(error))
-            self._server.lose()
-        elif refused_s >= _REFUSED_S:
-            self._fail(ConnectError, f"{error}. The server runs, but has refused connections for {_REFUSED_S:g} s")
 
     def _note_full(self) -> None:
         """Leave an eighth of its connections to a server, which needs files for its functions and its other clients."""

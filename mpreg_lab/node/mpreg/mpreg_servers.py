@@ -9,6 +9,7 @@ from collections import Counter
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
+from urllib.parse import urlsplit
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError, ConnectionLostError, MpregError, UnknownFunctionError
@@ -39,6 +40,8 @@ _OTHERS_S = 1.0
 """How long `join` waits for the other servers. A server that was killed remains listed for two minutes."""
 _RECENT_S = 1.0
 """A server that has replied within this time is not blocked."""
+_OUTAGE_S = 10.0
+"""How long calls wait for the only server while its tunnel or proxy refuses all connections."""
 _SILENT_S = 60.0
 """How long a server that refuses connections may be silent on its open ones. It sends a ping every 20 s."""
 _KEEP_ALIVE_S = 8.0
@@ -211,10 +214,6 @@ class MpregServer:
         if not self._calls:
             self._close_probe()
         self.connections.keep_alive(self.slots)
-
-    def lose(self) -> None:
-        """Handle the end of the server."""
-        self._servers.lose(self)
 
     def disconnect(self) -> None:
         """Close all connections."""
@@ -436,7 +435,7 @@ class MpregServers:
             MpregError: If the server has ended.
         """
         pause_s, late_s, refusals = PAUSE_S, ANSWER_S, 0
-        received_bytes, heard_s = -1, math.inf
+        received_bytes, heard_s = 0, runtime.monotonic()
         while server.available.is_set():
             try:
                 async with asyncio.timeout(late_s):
@@ -448,9 +447,11 @@ class MpregServers:
                 others = server.connections.open
                 if received_bytes != (received_bytes := sum(other.received_bytes for other in others)):
                     heard_s = runtime.monotonic()
-                is_silent = not others or runtime.monotonic() - heard_s >= _SILENT_S
-                # After minutes, the operating system reports a machine that does not answer.
-                if (refusals >= ATTEMPTS and is_silent) or type(error.__cause__) is TimeoutError:
+                # Steps should not wait for a server if they can go to another.
+                is_only = all(other is server or other.forwarded for other in self.available)
+                patience_s = _SILENT_S if others else _OUTAGE_S * is_only
+                is_silent = refusals >= ATTEMPTS and runtime.monotonic() - heard_s >= patience_s
+                if is_silent or (not others and _shows_end(server, error)):
                     raise
                 await asyncio.sleep(pause_s)
                 pause_s = min(2 * pause_s, LONGEST_PAUSE_S)
@@ -521,6 +522,14 @@ class MpregServers:
         self.lose(server)
         del self._servers[server.status.server_url]
         self._tasks.pop(server).cancel()
+
+
+def _shows_end(server: MpregServer, error: ConnectError) -> bool:
+    """Return whether a failed attempt to connect is no brief fault of a link, a tunnel or a proxy."""
+    if isinstance(error.__cause__, ConnectionRefusedError):
+        return server.status.server_url.endswith(f":{urlsplit(server.address.url).port}")
+    # Its forwarding server is lost, or after minutes, the operating system reports a machine that does not answer.
+    return error.__cause__ is None or type(error.__cause__) is TimeoutError
 
 
 async def _is_busy(server: MpregServer) -> bool:

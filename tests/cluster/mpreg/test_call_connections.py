@@ -115,7 +115,21 @@ def test_running_calls_go_on_while_the_server_cannot_be_watched(site):
     until(lambda: site.joined.monitor not in (None, monitor))
 
 
-def test_a_server_that_is_lost_behind_its_relay_is_found_again(site):
+def test_calls_that_begin_during_an_outage_of_the_relay_wait_for_it(site, monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_OUTAGE_S", PATIENCE_S)
+    site.relay.refuses, taken = lambda _: True, site.relay.taken
+    site.relay.cut()
+    until(lambda: site.relay.taken >= taken + ATTEMPTS)
+
+    run = site.hold(2)
+    until(lambda: site.joined.connections.waiting == 2)
+    site.relay.refuses = lambda _: False
+
+    site.assert_each_ran_once(run, 2)
+
+
+def test_a_server_that_is_lost_behind_its_relay_is_found_again(site, monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_OUTAGE_S", 0.0)
     site.relay.refuses = lambda _: True
     site.relay.cut()
     until(lambda: site.server.name not in site.ours.nodes)

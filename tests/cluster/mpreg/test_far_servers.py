@@ -33,6 +33,11 @@ def ours():
         yield cluster
 
 
+@pytest.fixture
+def no_patience(monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_OUTAGE_S", 0.0)
+
+
 @pytest.fixture(scope="module")
 def certificate(tmp_path_factory):
     """The context of a proxy, and the file of its authority."""
@@ -42,6 +47,7 @@ def certificate(tmp_path_factory):
     return context, ca
 
 
+@pytest.mark.usefixtures("no_patience")
 def test_after_wss_no_connection_goes_to_the_plain_address_that_a_server_reports(cells: Cells, theirs, certificate):  # noqa: F811
     first, second = theirs.start({"double": lambda x: 2 * x}), theirs.start({"triple": lambda x: 3 * x})
     with Relay(first.url) as plain, Relay(second.url) as other, Relay(first.url, certificate[0]) as proxy:
