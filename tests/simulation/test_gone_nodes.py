@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from mpreg_lab import LocalCluster, Ref, Step, Workflow
-from mpreg_lab.errors import RoutingError, UnknownFunctionError
+from mpreg_lab.errors import RoutingError, RunError, UnknownFunctionError
 
 from .simulation import Simulation
 from .test_defects import TOKEN, large, simulate
@@ -109,5 +109,42 @@ def test_heal_does_not_wait_for_a_dead_node_or_behind_a_link_that_stays_cut():
             cluster.faults.heal("gpu-1")
 
             assert simulation.now_s - cut_s < 1
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_step_with_retries_waits_for_its_node_as_long_as_its_backoffs_would_take(is_running):
+    def scenario(simulation: Simulation) -> None:
+        with launched() as cluster:
+            cluster.register(lambda: simulation.sleep(1.0) or 7, name="slow")
+            workflow = Workflow([Step("s", "slow", resources="gpu", retries=4, backoff=1.0)])
+            if not is_running:
+                cluster.kill("gpu-1")
+                simulation.sleep(15.0)
+            run = cluster.submit(workflow)
+            if is_running:
+                simulation.sleep(0.5)
+                cluster.kill("gpu-1")
+            simulation.sleep(12.0)
+
+            cluster.restart("gpu-1")
+
+            assert run.wait()["s"] == 7
+
+    simulate(scenario)
+
+
+def test_retries_do_not_wait_without_a_backoff_or_for_other_errors_and_the_error_names_wait_for():
+    def scenario(simulation: Simulation) -> None:
+        with launched() as cluster:
+            cluster.kill("gpu-1")
+            simulation.sleep(15.0)
+
+            for options, waits_s in (({}, 0.0), ({"backoff": 1.0}, 3.0), ({"backoff": 1.0, "retry_on": KeyError}, 0.0)):
+                began_s = simulation.now_s
+                with pytest.raises((RoutingError, RunError), match=r"cluster\.restart\('gpu-1'\).*wait_for"):
+                    cluster.run(Workflow([Step("s", "echo", (1,), resources="gpu", retries=2, **options)]))
+                assert simulation.now_s - began_s == pytest.approx(waits_s, abs=0.1), options
 
     simulate(scenario)

@@ -46,6 +46,7 @@ def violations(scheduler: RunScheduler, slots: Slots) -> Iterator[str]:
     yield from _slots(scheduler, unfinished, slots)
     yield from _permits(scheduler, unfinished)
     yield from _jobs(scheduler, unfinished)
+    yield from _amounts(scheduler)
 
 
 def run_violations(scheduler: RunScheduler) -> Iterator[str]:
@@ -188,6 +189,15 @@ def _permits(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
         yield f"the rows {sorted(scheduler.permits.held)} have permits, but {sorted(sent)} need them"
     if chained := [key for key in sent if scheduler._missing[key]]:
         yield f"the rows {chained} have a limit or a rate, and were sent in chains"
+
+
+def _amounts(scheduler: RunScheduler) -> Iterator[str]:
+    """Only steps that a node has hold amounts, and no node is given more than it offers."""
+    if unsent := [key for key in scheduler.amounts.held if not scheduler.attempts.is_sent[key]]:
+        yield f"the rows {unsent} hold amounts, but are on no node"
+    for node, stock in scheduler.amounts.stocks.items():
+        if any(stock.used[name] > units for name, units in stock.offered.items()):
+            yield f"node {node!r} was given {stock.in_use}"
 
 
 def _slots(scheduler: RunScheduler, unfinished: list[int], slots: Slots) -> Iterator[str]:

@@ -144,6 +144,14 @@ def test_each_node_is_described_in_a_few_words():
     ]
 
 
+def test_the_load_of_a_node_has_the_amounts_in_use():
+    node = NodeStatus("a", heard=True, resources=("gpu:2", "ssd", "vram:16"), running=3, in_use=("gpu:1.5",))
+
+    (load,) = cluster_load(ClusterStatus("c", "LocalCluster", True, (node,))).nodes
+
+    assert (load.line, load.steps) == ("gpu 1.5/2, 3 running", "3 running, 0 ended; in use: gpu 1.5/2")
+
+
 def test_many_suspecting_nodes_are_counted():
     others = [node(f"node-{i}", beliefs={"x": Belief.LOST}) for i in range(3)]
 

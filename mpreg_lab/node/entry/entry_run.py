@@ -144,6 +144,7 @@ class EntryRun:
             values,
             is_open=submit.open,
             permits=permits,
+            amounts=placer.amounts,
             random=runtime.random,
             batcher=placer,
             journal_of=partial(_journal_of, weakref.ref(self)),
@@ -527,6 +528,9 @@ class EntryRun:
         self._calls.execute(todo, self._driver.now_s)
         if self._router.has_standalone and len(self._rows) > 1:
             self._check_versions(todo)
+        for item in todo:
+            if type(item) is Execute and item.step.resources and (text := self._router.uncounted(item.step)):
+                self.warn(text)
 
     def _check_versions(self, todo: list[Execute | Abort]) -> None:
         self._versions = self._versions or RunVersions(self._router)

@@ -69,6 +69,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, f
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
 from mpreg_lab.workflow.steps.names import line_of
+from mpreg_lab.workflow.steps.resources import joined, names_in
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
 from .run_seeds import RunSeeds
@@ -380,6 +381,7 @@ class RunCalls:
         key, step = piece.key, piece.step
         arguments, item = for_call(self._arguments[key])
         loop = self._loop_of(key)
+        hold = self._scheduler.amounts.held.get(key)
         return Call(
             key,
             step.name,
@@ -408,6 +410,7 @@ class RunCalls:
             awaited=self._only_awaited(key) if key in self._rows.awaited else (),
             earlier_seeds=self.seeds.pass_to(key) if self.seeds.by_step else None,
             is_instant=self._cell is not None and self._cell.is_instant(step.name),
+            amounts=() if hold is None else tuple(joined(*each) for each in hold.units.items()),
         )
 
     def _only_awaited(self, key: int) -> tuple[StepName, ...]:
@@ -442,7 +445,7 @@ class RunCalls:
         if self._cell is not None and self._cell.is_part(step.name):
             return None  # Comparing and storing a variable takes much longer than taking it out of a result.
         fan_out = self._cache_notes().fan_out(step)
-        resources, fresh = tuple(sorted(step.resources)), step.name in self._fresh
+        resources, fresh = tuple(sorted(names_in(step.resources))), step.name in self._fresh
         batch = self._append_starts[bisect(self._append_starts, key) - 1]
         files, with_output = step.cache_files or (), self._cell is not None and not step.cache_only
         last = self._awaited_runs.before(key) if step.after and step.outdated_by_after else LastRun()

@@ -140,6 +140,9 @@ class SentCalls:
     def _place(self, call: PendingCall) -> bool:
         """Send a call to a node, or leave it to a run. Return False if all nodes that can run it are busy."""
         submit, step = call.submit, call.step
+        if self._router.amounts.stocks and self._router.needs_of(step):
+            self.make_runs((submit.u,))  # Only a run counts amounts.
+            return True
         try:
             node = self._router.choose(step)
         except MpregError:

@@ -497,6 +497,8 @@ class Executor:
         if has_news:
             self._news_due_s = now_s + _NEWS_S
             self._memory.check()
+            for job in self.admission.waiting:  # Otherwise, the entry node would let its timeout expire.
+                self._outbox.append((job, CallReported(job.calls[0].key, job.calls[0].attempt, "", None), now_s))
         long_calls = 0
         jobs, advancing = self._started_jobs(), 0
         if self.probed is not None:

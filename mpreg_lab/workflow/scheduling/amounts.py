@@ -26,7 +26,6 @@ from .ready import Demand
 
 Needs = Mapping[NodeName, Units]
 """What a step would hold on each node that can run it and counts some of its resources."""
-_WAITS_FOR = "a free amount: "
 
 
 @dataclass(eq=False, slots=True)
@@ -86,11 +85,11 @@ class _Claim:
     """The place in line of the steps with one demand.
 
     Attributes:
-        needs: Only for the nodes that they may use now.
+        needs: Only for the nodes that have been asked. A retry avoids some.
         runs: Those in which they wait.
     """
 
-    needs: Needs
+    needs: dict[NodeName, Units] = field(default_factory=dict)
     runs: set[RunAmounts] = field(default_factory=set)
     is_served: bool = False
 
@@ -145,7 +144,7 @@ class Request:
 
     @property
     def reason(self) -> str:
-        return "" if self._has_room or self._lacking is None else _WAITS_FOR + self._lacking
+        return "" if self._has_room or self._lacking is None else f"a free amount: {self._lacking}"
 
     def is_refused_by(self, node: NodeName) -> bool:
         """Return whether a node has too little left."""
@@ -189,14 +188,17 @@ class RunAmounts:
     def wait(self, request: Request) -> None:
         """Stand in line for a step that no node has taken."""
         claims, demand = self._amounts.claims, request.demand
-        claim = claims.setdefault(demand, _Claim(request.asked))
-        self.claimed.add(demand)
-        claim.runs.add(self)
-        if claim.is_served or claim.needs != request.asked:
-            if claim.is_served:
-                claims[demand] = claims.pop(demand)
-            claim.needs, claim.is_served = request.asked, False
+        claim = claims.setdefault(demand, _Claim())
+        # It may have been refused only because of this claim. No other event would let it try again.
+        is_new = bool(claim.runs) and self not in claim.runs
+        if is_new or claim.is_served:
             self._amounts.on_free()
+        if claim.is_served:
+            del claims[demand]
+            claim = claims[demand] = _Claim(runs=claim.runs)
+        claim.needs |= request.asked
+        claim.runs.add(self)
+        self.claimed.add(demand)
 
     def step_aside(self, demand: Demand) -> None:
         """Give up the claim of steps that could not use their turn, because a limit or a rate holds them back."""
@@ -226,8 +228,3 @@ class RunAmounts:
         if (hold := self.held.get(key)) is not None:
             hold.stock.set_waiting(hold, is_waiting=is_waiting)
             self._amounts.on_free()
-
-
-def awaited_amount(reason: str) -> Resource | None:
-    """Return the resource, such as `"gpu:0.5"`, that a text in `StepTable.waits_for` names. None: it names none."""
-    return Resource(reason.removeprefix(_WAITS_FOR)) if reason.startswith(_WAITS_FOR) else None

@@ -9,6 +9,7 @@ from mpreg_lab.workflow.columns import are_all, compact, fill, keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import StepTable
 
+from .amounts import RunAmounts
 from .job_limit import JOBS_KEY, JobLimit
 from .placer import BatchPlacer, Placer
 from .rows import Rows
@@ -35,7 +36,13 @@ class Attempts:
     """
 
     def __init__(
-        self, rows: Rows, table: StepTable, missing: Sequence[int], placer: Placer, batcher: BatchPlacer | None
+        self,
+        rows: Rows,
+        table: StepTable,
+        missing: Sequence[int],
+        placer: Placer,
+        batcher: BatchPlacer | None,
+        amounts: RunAmounts,
     ) -> None:
         self.is_sent: list[bool] = table.new_column()
         self.number: list[int] = table.new_column()
@@ -45,6 +52,7 @@ class Attempts:
         self.lent: set[int] = set()
         self.unwanted: set[int] = set()
         self.jobs: JobLimit | None = None
+        self._amounts = amounts
         self._rows = rows
         self._table = table
         self._missing = missing
@@ -148,6 +156,8 @@ class Attempts:
     def end_batch(self, keys: Sequence[int]) -> None:
         """Same as `end`, for several steps."""
         fill(self.is_sent, keys, False)
+        for key in [key for key in self._amounts.held if key in keys]:  # Single items are cancelled as ranges too.
+            self._amounts.free(key)
         if self.jobs is not None:
             self.jobs.end_batch(keys)
 
@@ -188,7 +198,9 @@ class Attempts:
     # --- slots ---
 
     def release_slot(self, key: int, ran_s: float | None = None) -> None:
-        """Release the slot of a step. A step that waits in a chain does not have one yet."""
+        """Release the slot and the amounts of a step. A step that waits in a chain does not have a slot yet."""
+        if self._amounts.held:
+            self._amounts.free(key)
         if self._table.progress:
             self._table.progress.pop(key, None)
         node = self.node[key]
@@ -202,9 +214,12 @@ class Attempts:
         node = self.node[key]
         if node is None or is_waiting is (key in self.lent):
             return  # A duplicate must not count the slot twice.
+        self._amounts.set_waiting(key, is_waiting=is_waiting)
         if is_waiting:
-            self.release_slot(key)
+            self._table.progress.pop(key, None)
             self.lent.add(key)
+            if not self._missing[key]:
+                self._placer.ended(node, self._rows.steps[key], None)
         else:
             self.lent.discard(key)
             if not self._missing[key]:  # Otherwise, it gets the slot of the step before it in its chain.

@@ -148,6 +148,13 @@ class Deadlines:
         """Let the steps that have not started on a node outlast its restart at this time."""
         self._blocked_until_s[node] = at_s + _RESTART_S
 
+    def waits_on_node(self, key: int, now_s: float) -> None:
+        """Note that a step waits for amounts that other entry nodes hold. Its node reports that again and again."""
+        node, timeout_s = self._attempts.node[key], self._steps[key].timeout_s
+        if node is not None and timeout_s is not None:
+            until_s = now_s + _BEHIND_OTHERS_S + timeout_s
+            self._blocked_until_s[node] = max(until_s, self._blocked_until_s.get(node, 0.0))
+
     def is_overdue(self, key: int, now_s: float) -> bool:
         """Return whether an attempt has reached its deadline, which may have moved since its timer was set."""
         return self.deadline_s(key) <= now_s + _EARLY_S

@@ -14,9 +14,10 @@ stays a step with an outcome of its own, but plain results arrive together, as R
 The items of a loop wait, are sent, return and are handed back as ranges. Nothing here runs for each of them, unless
 it fails, prints, or takes long.
 
-A step with a limit or a rate waits in its queue until `throttles.py` allows it, and is never part of a chain. If a step
-with `on_error` fails, its dependents go on with its fallback: see `fallbacks.py`. If an item of a loop asks for a
-delay, as with Retry-After, the steps of its function stay in their queues until that has passed.
+A step with a limit or a rate waits in its queue until `throttles.py` allows it, and one with amounts of resources until
+`amounts.py` does. Neither is part of a chain or a batch. If a step with `on_error` fails, its dependents go on with its
+fallback: see `fallbacks.py`. If an item of a loop asks for a delay, as with Retry-After, the steps of its function stay
+in their queues until that has passed.
 
 An open run begins without steps. `Added` appends rows, and the run ends when it is `Closed` and all rows have ended.
 
@@ -57,6 +58,7 @@ from mpreg_lab.workflow.shares import Share
 from mpreg_lab.workflow.steps.output_codec import LogRecords, encode, find
 from mpreg_lab.workflow.steps.step_options import RAISE
 
+from .amounts import Amounts, Needs, RunAmounts
 from .attempts import Attempts
 from .batch_policy import BatchPolicy
 from .deadlines import Deadlines
@@ -91,7 +93,7 @@ from .instant_steps import InstantSteps
 from .placer import BatchPlacer, Holder, Home, Placer
 from .ready import KEY_MASK, Demand, Queue, ReadySteps
 from .results import Results
-from .retries import is_retried, pauses_loop
+from .retries import is_retried, patience_s, pauses_loop
 from .rows import GrowingRows, Rows
 from .throttles import RunPermits, Throttle, Throttles, throttle_of
 from .wait_reasons import FREE_SLOT, WaitReasons
@@ -106,6 +108,7 @@ _WAITING, _QUEUED, _RETRYING, _DONE = StepStatus.WAITING, StepStatus.QUEUED, Ste
 _READY = (_QUEUED, _RETRYING)
 _WITHOUT_RESULT = frozenset((StepStatus.FAILED, StepStatus.SKIPPED, StepStatus.CANCELLED))
 _MAY_STILL_RUN = frozenset((NodeLostError.__name__, StepTimeoutError.__name__))
+_NO_AMOUNTS = Amounts()
 
 
 class RunScheduler:
@@ -120,6 +123,7 @@ class RunScheduler:
         values: The dict for `values`. None: a new one.
         is_open: Whether steps are added later. The plan must then have none, and the columns of `record` be lists.
         permits: Counts the attempts with limits and rates, together with those of other runs. None: on their own.
+        amounts: Counts the amounts of resources, together with those of other runs. None: no node offers any.
         random: Returns a random number from 0 to 1, for jitter.
         batcher: The placer, if its nodes accept batches.
         journal_of: Returns the way to read the journal of a node. None: it cannot be read now.
@@ -152,6 +156,7 @@ class RunScheduler:
         *,
         is_open: bool = False,
         permits: RunPermits | None = None,
+        amounts: Amounts | None = None,
         random: Callable[[], float] = lambda: 0.5,
         batcher: BatchPlacer | None = None,
         journal_of: Callable[[NodeName], ReadJournal | None] = lambda _: None,
@@ -176,6 +181,7 @@ class RunScheduler:
         self._home: Home = lambda *_: None
         self._instant: InstantSteps | None = None
         self.permits = permits or RunPermits(Throttles())
+        self.amounts = RunAmounts(amounts or _NO_AMOUNTS)
         self._reuse = reuse
         self._placer = placer
         self._batcher = batcher
@@ -187,7 +193,7 @@ class RunScheduler:
         self._missing: list[int] = self._table.new_column()  # the number of results that each step waits for
         self._left = count
         self._missing.extend(list(map(len, plan.needs)))
-        self.attempts = Attempts(self.rows, self._table, self._missing, placer, batcher)
+        self.attempts = Attempts(self.rows, self._table, self._missing, placer, batcher, self.amounts)
         self.attempts.extend(count)
         self._deadlines = Deadlines(self._steps, self._table, self.attempts)
         self._failures = FailureHistory(self.rows, self._table, random)
@@ -329,6 +335,8 @@ class RunScheduler:
     def _reported(self, event: Reported) -> None:
         key, table = event.key, self._table
         if self.attempts.is_current(key, event.attempt) and not self._missing[key]:
+            if table.started_s[key] is None and key in self.amounts.held:
+                self._deadlines.waits_on_node(key, event.now_s)
             if event.printed:
                 table.printed[key] = self._logged.get(key, "") + event.printed
             if event.progress is not None:
@@ -767,7 +775,7 @@ class RunScheduler:
         self.record.changed_many(keys, now_s)
         throttle = throttle_of(step)
         demand, ready = (step.function, step.resources, step.node, throttle), self._ready_steps
-        if throttle is not None:
+        if throttle is not None or self._needs(step):
             self._reasons.add(demand, keys)
             for key in keys:
                 self.record.changed(key, now_s)
@@ -892,9 +900,10 @@ class RunScheduler:
         if home is not None:
             near = {home: near.get(home, 0)}
         throttle = None if step.limit is None and step.rate is None else throttle_of(step)
+        needs = self.amounts.needs_of(step) if self.amounts.stocks else None
         try:
-            if throttle is not None:
-                return self._place_throttled(key, throttle, near, now_s)
+            if throttle is not None or needs:
+                return self._place_counted(key, throttle, needs, near, now_s)
             if key in self._failures.suspects:
                 # Apart from each other, so that the next crash shows which of them is the cause.
                 taken = {self.attempts.node[other] for other in self._failures.suspects if self.attempts.is_sent[other]}
@@ -924,7 +933,7 @@ class RunScheduler:
 
     def _without_node(self, key: int, error: MpregError, now_s: float) -> None:
         """Let a step that no node can run wait for one, or fail."""
-        if self._deadlines.wait_for_node(key, now_s):
+        if self._deadlines.wait_for_node(key, now_s, patience_s(self._steps[key], self.attempts.number[key], error)):
             if self._table.status[key] is _QUEUED:
                 self._table.status[key] = _WAITING
             self.record.changed(key, now_s)
@@ -932,28 +941,45 @@ class RunScheduler:
             self._table.node[key] = self._table.started_s[key] = None
             self._fail(key, *self._failures.cause(key, error), now_s)
 
-    def _place_throttled(self, key: int, throttle: Throttle, near: Mapping[NodeName, int], now_s: float) -> bool:
-        """Like `_place`, for a step with a limit or a rate."""
+    def _needs(self, step: Step) -> Needs | None:
+        return self.amounts.needs_of(step) if self.amounts.stocks else None
+
+    def _place_counted(
+        self, key: int, throttle: Throttle | None, needs: Needs | None, near: Mapping[NodeName, int], now_s: float
+    ) -> bool:
+        """Like `_place`, for a step with a limit, a rate or amounts."""
         step, avoid, pinned = self._steps[key], self._failures.nodes.get(key, ()), None
         demand = step.function, step.resources, step.node, throttle
-        if not self.permits.allows(throttle, now_s):
+        if throttle is not None and not self.permits.allows(throttle, now_s):
+            self.amounts.step_aside(demand)
             if self.permits.throttles.is_at_limit(throttle):
                 self._reasons.refused(demand, throttle.limit_text, now_s)
             else:
                 self._reasons.refused_by_rate(demand, throttle, now_s)
             return False
-        if throttle.per_node:
-            is_full = self.permits.throttles.full_nodes(throttle)
+        request = self.amounts.request(demand, needs or {})
+        is_at_limit = self.permits.throttles.full_nodes(throttle) if throttle and throttle.per_node else None
+        if is_at_limit is not None or needs:
+
+            def is_full(node: NodeName) -> bool:
+                return (is_at_limit is not None and is_at_limit(node)) or request.is_refused_by(node)
+
             pinned = self._placer.pin(step, near, avoid, is_full)
             if pinned is None:
-                is_limited = any(map(is_full, (POOL, *self.record.nodes)))
-                self._reasons.refused(demand, throttle.limit_text if is_limited else FREE_SLOT, now_s)
+                reason = request.reason or FREE_SLOT
+                if throttle and is_at_limit and any(map(is_at_limit, (POOL, *self.record.nodes))):
+                    reason = throttle.limit_text
+                if needs:
+                    self.amounts.wait(request)
+                self._reasons.refused(demand, reason, now_s)
                 return False
             step = step if pinned == POOL else msgspec.structs.replace(step, node=pinned)
         if (node := self._placer.choose(step, near, avoid)) is None:
             self._reasons.refused(demand, FREE_SLOT, now_s)
             return False
-        self.permits.take(key, pinned or node, throttle, now_s)
+        if throttle is not None:
+            self.permits.take(key, pinned or node, throttle, now_s)
+        self.amounts.take(key, node, request)
         self._reasons.sent(demand, key, now_s)
         self._send(step, key, node, now_s)
         return True
@@ -1062,7 +1088,7 @@ class RunScheduler:
             step = steps[key]
             throttle = None if step.limit is None and step.rate is None else throttle_of(step)
             demand = step.function, step.resources, step.node, throttle
-            if throttle is not None:
+            if throttle is not None or (self.amounts.stocks and self._needs(step)):
                 self._reasons.add(demand, (key,))
             if (queue := queues.get(demand)) is None:
                 if queues or are_many:  # Otherwise, the placer has just refused it.
@@ -1139,7 +1165,7 @@ class RunScheduler:
                 break
             if step.after:  # Whether its cached result is current depends on how those steps end.
                 break
-            if not self._placer.can_run(step, node):
+            if not self._placer.can_run(step, node) or (self.amounts.stocks and self._needs(step)):
                 break
             if self.shares and self._leaves_for_home(step, node):
                 break
@@ -1315,6 +1341,8 @@ class RunScheduler:
             self._place_waiting(set(self._ready_steps.queues), sys.maxsize, now_s)
         while self._newly_ready:
             self._place_new(now_s)
+        if self.amounts.claimed:
+            self.amounts.keep_only(self.open_demands)
         if not self._left and not self.is_open and self.record.duration_s is None:
             # The owner of an open run can do other work between its last step and `Closed`.
             ended_s = now_s if self.ended is None else self.record.now_s

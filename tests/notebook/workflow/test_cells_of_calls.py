@@ -96,16 +96,6 @@ def test_a_cell_without_steps_has_its_imports_in_the_run(notebook):
     assert notebook.user_ns["run"].results == {"whole": 2}
 
 
-def test_the_amount_of_a_resource_is_not_counted_and_a_warning_names_limit(shell):
-    define(shell, "%mpreg start a=gpu\ndef net(price): return price - 1")
-
-    with pytest.warns(UserWarning, match=r"amounts of resources are not counted.*limit\(1\)") as caught:
-        execute(shell, "nets = [net(n) @ {'gpu': 1} for n in range(3)]")
-
-    assert (len(caught), shell.user_ns["run"]["nets"]) == (1, [-1, 0, 1])
-    assert "amounts" not in execute(shell, "a = net(1) @ {'gpu'}\nb = net(1) @ {'gpu': 1} | limit(1)")
-
-
 @pytest.mark.weekly  # It needs statsmodels.
 def test_a_formula_finds_the_names_of_the_notebook_wherever_it_stands(notebook):
     pytest.importorskip("statsmodels")

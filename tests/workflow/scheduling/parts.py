@@ -4,6 +4,7 @@ from collections import Counter
 
 from mpreg_lab import Workflow
 from mpreg_lab.workflow.plan import validate
+from mpreg_lab.workflow.scheduling.amounts import Amounts, RunAmounts
 from mpreg_lab.workflow.scheduling.attempts import Attempts
 from mpreg_lab.workflow.scheduling.rows import Rows
 
@@ -17,7 +18,7 @@ class Parts:
         self.rows = Rows(plan)
         self.table = plan.record().table
         self.missing = list(map(len, plan.needs))
-        self.attempts = Attempts(self.rows, self.table, self.missing, self, self)
+        self.attempts = Attempts(self.rows, self.table, self.missing, self, self, RunAmounts(Amounts()))
         self.attempts.extend(len(steps))
 
     def send(self, key, node):

@@ -1,0 +1,62 @@
+"""Amounts of resources in magics."""
+
+import pytest
+
+from mpreg_lab.errors import RoutingError
+from tests.notebook.magics import test_magics
+from tests.notebook.workflow.everyday_cells import define, execute
+
+shell = test_magics.shell
+
+# A call sees what its node has counted at that moment, so no test depends on which calls overlap.
+SETUP = """
+def held(*_):
+    return [node.in_use for node in cluster.status().nodes]
+"""
+
+
+def test_each_form_of_line_holds_its_amount(shell):
+    define(shell, f"%mpreg start a=gpu:1,zone:eu\n{SETUP}\nmost = {{'gpu': 0.75}}")
+
+    for cell in (
+        "one = held() @ most\nseen = [one]",
+        "one = held() @ ('gpu:0.75', 'zone:eu') | retries(1)\nseen = [one]",
+        "seen = [held(n) @ {'gpu': 3 / 4} for n in range(3)]",
+        "seen = []\nfor n in range(3):\n    seen.append(held(n) @ {'gpu': 0.75})",
+        "first = held()\none = held(first)[:1] @ {'gpu': 0.75}\nseen = [one]",
+    ):
+        execute(shell, cell)
+
+        assert {tuple(each) for each in shell.user_ns["run"]["seen"]} == {(("gpu:0.75",),)}, cell
+
+
+def test_a_placed_function_holds_its_amount_inside_a_helper(shell):
+    define(shell, "%mpreg start a=gpu:1")
+    define(shell, f"%%mpreg_functions -r gpu:0.75{SETUP}")
+    define(shell, "def helper(n): return held(n)")
+
+    execute(shell, "seen = [helper(n) for n in range(3)]")
+
+    assert shell.user_ns["run"]["seen"] == [[("gpu:0.75",)]] * 3
+
+
+def test_another_amount_keeps_the_cached_result(shell):
+    define(shell, "%mpreg start a=gpu:1\ndef net(price): return price - 1")
+    execute(shell, "x = net(3) @ 'gpu' | cache()")
+
+    execute(shell, "x = net(3) @ {'gpu': 0.5} | cache()")
+
+    assert shell.user_ns["run"].record.steps["x"].status == "cached"
+
+
+def test_add_takes_amounts_and_slots(shell):
+    define(shell, "%mpreg start a --slots 1\n%mpreg add b=vram:16 --slots 3")
+
+    nodes = shell.user_ns["cluster"].nodes.values()
+
+    assert [(node.resources, node.slots) for node in nodes] == [((), 1), (("vram:16",), 3)]
+
+
+def test_without_a_cluster_the_error_has_the_command_that_starts_one(shell):
+    with pytest.raises(RoutingError, match=r"%mpreg start node-1=gpu:0\.5"):
+        execute(shell, "x = abs(-1) @ {'gpu': 0.5}")
