@@ -117,12 +117,11 @@ def test_heal_does_not_wait_for_a_dead_node_or_behind_a_link_that_stays_cut():
 def test_a_step_with_retries_waits_for_its_node_as_long_as_its_backoffs_would_take(is_running):
     def scenario(simulation: Simulation) -> None:
         with launched() as cluster:
-            cluster.register(lambda: simulation.sleep(1.0) or 7, name="slow")
-            workflow = Workflow([Step("s", "slow", resources="gpu", retries=4, backoff=1.0)])
-            if not is_running:
+            if not is_running:  # So the node has never had the function.
                 cluster.kill("gpu-1")
                 simulation.sleep(15.0)
-            run = cluster.submit(workflow)
+            cluster.register(lambda: simulation.sleep(1.0) or 7, name="slow")
+            run = cluster.submit(Workflow([Step("s", "slow", resources="gpu", retries=4, backoff=1.0)]))
             if is_running:
                 simulation.sleep(0.5)
                 cluster.kill("gpu-1")

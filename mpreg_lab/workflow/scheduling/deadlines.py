@@ -35,13 +35,13 @@ class Deadlines:
 
     Attributes:
         is_used: Whether a timer was ever set. Until then, the scheduler saves its calls for each step.
-        patience: Since when a step has waited for a suitable node, by its key and its latest attempt.
+        patience: From when and until when a step waits for a suitable node, by its key and its latest attempt.
         pauses: Until when no step of a function is sent, because a service has asked for that.
     """
 
     def __init__(self, steps: Sequence[Step], table: StepTable, attempts: Attempts) -> None:
         self.is_used = False
-        self.patience: dict[tuple[int, int], float] = {}
+        self.patience: dict[tuple[int, int], tuple[float, float]] = {}
         self.pauses: dict[FunctionName, float] = {}
         self._steps = steps
         self._table = table
@@ -82,13 +82,13 @@ class Deadlines:
         Args:
             for_retries_s: How long it waits if it has no `wait_for`.
         """
-        wait_for_s = self._steps[key].wait_for_s
-        if wait_for_s is None and not for_retries_s:
-            return False
-        since_s = self.patience.setdefault((key, self._attempts.number[key]), now_s)
-        until_s = since_s + (for_retries_s if wait_for_s is None else wait_for_s)
+        wait_for_s, attempt = self._steps[key].wait_for_s, (key, self._attempts.number[key])
+        since_s, until_s = self.patience.get(attempt, (now_s, now_s))
+        # Never earlier than before: a node that has just come back may still lack the function.
+        until_s = max(until_s, since_s + (for_retries_s if wait_for_s is None else wait_for_s))
         if until_s - now_s < _EARLY_S:
             return False
+        self.patience[attempt] = since_s, until_s
         self.place_at(key, min(until_s, now_s + LOOK_AGAIN_S))
         return True
 
