@@ -60,10 +60,9 @@ class CallConnections:
         """Until then, there are at most `_most` connections."""
 
     @property
-    def open(self) -> set[ServerConnection]:
-        """The connections that have not ended."""
-        self._all = {connection for connection in self._all if not connection.closed}
-        return self._all
+    def open(self) -> list[ServerConnection]:
+        """The connections that have not ended. Can be read on any thread."""
+        return [connection for connection in tuple(self._all) if not connection.closed]
 
     @property
     def waiting(self) -> int:
@@ -112,7 +111,8 @@ class CallConnections:
         """Close surplus idle connections, and prevent the server from closing the others."""
         while len(self._idle) > most_idle:
             self._close(self._idle.pop(0))
-        for connection in self.open:
+        self._all = set(self.open)
+        for connection in self._all:
             connection.keep_alive(self._server.status.cluster_id)
         self._open_more()
 

@@ -234,7 +234,7 @@ class MpregServer:
         """
         while self.monitor is not None:
             connection = await self.connections.take()
-            if runtime.monotonic() - self._replied_s < _RECENT_S and not connection.closed:
+            if runtime.monotonic() - self._replied_s < _RECENT_S and not (connection.closed or connection.has_unread):
                 return connection
             try:
                 await connection.check(self.status.cluster_id)

@@ -49,6 +49,7 @@ class ServerConnection:
     Attributes:
         server: The server at the other end. None: it has not identified itself.
         frames: The number of frames that have arrived.
+        has_unread: Whether the server has yet to answer the last frame of `keep_alive`.
         on_free: Called once, when the request in progress has its reply.
     """
 
@@ -63,8 +64,7 @@ class ServerConnection:
         self.server: ServerStatus | None = None
         self.frames = 0
         self.on_free: Callable[[], object] | None = None
-        self._has_unread = False
-        """Whether the server has yet to answer the last frame of `keep_alive`."""
+        self.has_unread = False
         self.ended = asyncio.Event()
         connection.receive(self._on_frame, self._on_end)
 
@@ -137,8 +137,8 @@ class ServerConnection:
         A server reads no frames while it executes a call. Above 16 unread ones, it would also stop reading the answers
         to its pings, and close the connection.
         """
-        if not self._has_unread:
-            self._has_unread = True
+        if not self.has_unread:
+            self.has_unread = True
             self._connection.send(status_request(self._name, cluster_id, unique()))
 
     def abort(self) -> None:
@@ -177,7 +177,7 @@ class ServerConnection:
 
     def _on_reply(self, reply: StatusReply | CallReply) -> None:
         if isinstance(reply, StatusReply):
-            self._has_unread = False
+            self.has_unread = False
         if self._waiting is not None:
             u, waiting = self._waiting
             # If a server cannot read a request, its error does not repeat the `u`.

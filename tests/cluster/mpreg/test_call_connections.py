@@ -150,3 +150,23 @@ def test_a_call_fails_unsent_if_a_running_server_refuses_all_its_connections(sit
 
     site.relay.refuses = lambda _: False
     site.assert_each_ran_once(site.hold(1), 1)
+
+
+@pytest.fixture
+def no_keep_alive(monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_KEEP_ALIVE_S", 3600.0)
+
+
+@pytest.mark.usefixtures("no_keep_alive")
+def test_the_reply_of_a_blocked_server_says_nothing_about_its_other_connections(site, monkeypatch):
+    monkeypatch.setattr(mpreg_servers, "_RECENT_S", PATIENCE_S)
+    site.assert_each_ran_once(site.hold(1), 1)
+    site.relay.forget()
+    site.ours._loop.call_soon(site.joined.keep_alive)
+
+    future = site.ours.submit("hold", 1)
+    until(lambda: site.joined.running)
+    monkeypatch.setattr(mpreg_servers, "_OUTAGE_S", PATIENCE_S)
+    site.relay.cut()
+
+    assert (future.result(PATIENCE_S), site.held) == (1, [0, 1])
