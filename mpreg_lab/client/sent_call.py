@@ -7,13 +7,12 @@ from contextvars import Context
 from functools import partial
 from typing import Any
 
-from msgspec.structs import replace
-
 from mpreg_lab import runtime
-from mpreg_lab.protocol.messages import CallReturned, Message, RunDone, Submit
+from mpreg_lab.protocol.messages import CallReturned, Message, PlainAnswer, PlainCall, RunDone, Submit
+from mpreg_lab.protocol.plain_calls import Answered, changes_of, is_plain, submit_of_step
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.transport.single_call import SingleCall
-from mpreg_lab.types import RunId
+from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import Plan, plan_of, shape_of
@@ -31,7 +30,7 @@ def plan_of_call(step: Step) -> Plan:
 
 
 class SentCall(SingleCall):
-    """A call in the messages of a run of one step, so it can wait for a slot and outlast a connection.
+    """A call that stands for a run of one step, so it can wait for a slot and outlast a connection.
 
     Output, errors, progress and the loss of the connection are all left to `Run`.
 
@@ -58,7 +57,7 @@ class SentCall(SingleCall):
         self.is_sent = False
         self.result_bytes = 0
         self.run: Run | None = None
-        self._changes: RecordChanges | None = None
+        self._changes: RecordChanges | Answered | None = None
         self._arguments = arguments
         self._settings = settings
         self._new_run = new_run
@@ -66,12 +65,22 @@ class SentCall(SingleCall):
 
     def submit(self) -> Submit:
         """Return the message that starts it. It is not kept: the garbage collector would visit it for each call."""
+        return submit_of_step(self.id, self.step, self._arguments, shape_of(self.step), self._settings)
+
+    def plain(self) -> PlainCall | None:
+        """Return the short form of that message. None: the call has options."""
         step = self.step
-        workflow = Workflow((replace(step, args=(), kwargs={}),))
-        shapes = (shape_of(step),)
-        return Submit(
-            self.id, workflow, ((),), (self._arguments,), shapes, keep=True, settings=self._settings, is_call=True
+        if not is_plain(step):
+            return None
+        shape = shape_of(step)
+        return PlainCall(
+            self.id, step.name, step.function, step.resources, step.node, self._arguments, shape, self._settings
         )
+
+    def take_answer(self, answer: PlainAnswer, nodes: tuple[NodeName, ...]) -> None:
+        """End the call with its result."""
+        self._changes = Answered(answer, self.step.name, nodes)
+        self.end(CallReturned(0, 1, 0.0, 0.0, 0.0, answer.value))
 
     def take(self, message: Message) -> bool:
         """End the call if the first message about it has nothing but its result. Otherwise, return False."""
@@ -87,16 +96,17 @@ class SentCall(SingleCall):
 
     def record(self) -> RunRecord | None:
         """Build the record that the entry node has sent with the result. None: `take` has not ended the call."""
-        if self._changes is None:
+        if (changes := self.changes) is None:
             return None
         record = plan_of_call(self.step).record()
-        record.apply(self._changes)
+        record.apply(changes)
         return record
 
     @property
     def changes(self) -> RecordChanges | None:
         """What `record` is built from."""
-        return self._changes
+        found = self._changes
+        return changes_of(found.answer, found.nodes) if isinstance(found, Answered) else found
 
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""

@@ -29,15 +29,19 @@ from mpreg_lab.protocol.messages import (
     Append,
     Attach,
     Attached,
+    CallsAnswered,
     Cancel,
     Describe,
     Described,
     Forget,
     Message,
+    PlainCall,
     RunDone,
     RunUpdate,
+    StartCalls,
     Submit,
 )
+from mpreg_lab.protocol.plain_calls import MOST_TOGETHER, SMALL_BYTES, Answered
 from mpreg_lab.protocol.version import PROTOCOL, mismatch
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.transport.base import Connection
@@ -66,8 +70,7 @@ _TOGETHER_S = 0.001
 _FORGET_S = 0.5
 """How often a client reports which runs it has deleted. It also does so before each new run."""
 _MOST_UNCONFIRMED = 64
-_MOST_UNCONFIRMED_BYTES = 4096
-"""The answers of calls are confirmed together, unless they are so many, or one of them is so large."""
+"""The answers of calls are confirmed together, unless they are so many, or one of them is large."""
 _NOTABLE_OUTAGE_S = 10.0
 """A link that is down for this long gets a warning, because scripts have no view."""
 _MOST_REPEATS = 10
@@ -171,6 +174,9 @@ class Session:
         self._calls: dict[RunId, SingleCall] = {}
         self._sent: dict[RunId, tuple[SentCall, _Contact]] = {}
         """The calls over a socket that are no runs yet, with their connections."""
+        self._ready: list[PlainCall] = []
+        self._ready_for: Peer | None = None
+        """The calls that are about to be sent together, and their connection."""
         self._unconfirmed: list[RunId] = []
         self._name = runtime.token_hex(16)
         self._numbers = count()
@@ -393,13 +399,48 @@ class Session:
     def _post_call(self, call: SentCall) -> None:
         _, contact = self._sent.get(call.id, (None, None))
         if contact is not None and contact is self._contact and not contact.peer.closed:
+            plain = call.plain() if contact.peer.connection.protocol == PROTOCOL else None
+            if plain is not None and plain.arguments.packed_bytes <= SMALL_BYTES:
+                self._post_together(plain, contact.peer)
+                call.is_sent = True
+                return
+            self._post_ready_calls()
             with suppress(MpregError):  # The run reports it.
-                contact.peer.post(call.submit())
+                contact.peer.post(call.submit() if plain is None else StartCalls((plain,), plain.u))
                 call.is_sent = True
                 return
         self._make_run_of(call.id)
         if (active := self._active.get(call.id)) is not None:
             self._send_late(active)
+
+    def _post_together(self, call: PlainCall, peer: Peer) -> None:
+        """Send a call in one message with those that begin in the same turn of the loop."""
+        if self._ready_for is not peer or len(self._ready) >= MOST_TOGETHER:
+            self._post_ready_calls()
+        if len(self._sent) == 1:  # No other call is in progress, so waiting would only add to its latency.
+            peer.post(StartCalls((call,)))
+            return
+        if not self._ready:
+            self._ready_for = peer
+            self.loop.call_soon(self._post_ready_calls)
+        self._ready.append(call)
+
+    def _post_ready_calls(self) -> None:
+        if self._ready and self._ready_for is not None:
+            calls, self._ready = self._ready, []
+            self._ready_for.post(StartCalls(tuple(calls)))
+        self._ready_for = None
+
+    def _on_answers(self, peer: Peer, message: CallsAnswered) -> None:
+        self._reconnection.unproven_since_s = -math.inf
+        for answer in message.answers:
+            if (sent := self._sent.pop(answer.u, None)) is not None:
+                sent[0].take_answer(answer, message.nodes)
+                self._unconfirmed.append(answer.u)
+            elif (active := self._active.get(answer.u)) is not None:  # For example, it was cancelled too late.
+                self._on_message(peer, Answered(answer, active.run.record.table.names[0], message.nodes).as_done())
+        if len(self._unconfirmed) >= _MOST_UNCONFIRMED:
+            self._confirm_answers()
 
     def _answer_call(self, message: RunUpdate | RunDone) -> bool:
         """End a call with a message that has only its result. Otherwise, make a run of it, and return False."""
@@ -410,7 +451,7 @@ class Session:
         del self._sent[call.id]
         self._reconnection.unproven_since_s = -math.inf
         self._unconfirmed.append(call.id)
-        if len(self._unconfirmed) >= _MOST_UNCONFIRMED or call.result_bytes > _MOST_UNCONFIRMED_BYTES:
+        if len(self._unconfirmed) >= _MOST_UNCONFIRMED or call.result_bytes > SMALL_BYTES:
             self._confirm_answers()
         return True
 
@@ -422,6 +463,7 @@ class Session:
     def _make_run_of(self, run_id: RunId) -> None:
         """Treat a call as the run that it is to its node. Has no effect on other ids."""
         if run_id in self._sent:
+            self._post_ready_calls()  # Before any message about the run.
             call, contact = self._sent[run_id]
             active = self._add(call.as_run(), call.submit(), (), contact)
             active.unsent = not call.is_sent
@@ -621,6 +663,9 @@ class Session:
     # --- messages from the node ---
 
     def _on_message(self, peer: Peer, message: Message) -> None:
+        if isinstance(message, CallsAnswered):
+            self._on_answers(peer, message)
+            return
         if isinstance(message, Attached):
             if self._contact is not None and self._contact.peer is peer:
                 self._on_attached(self._contact, message)

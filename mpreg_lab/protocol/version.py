@@ -18,7 +18,7 @@ from mpreg_lab.values.payload import Payload
 from . import codec
 from .messages import Attached, Message, Refused, RunDone
 
-PROTOCOL = 13
+PROTOCOL = 14
 """Increment it if an earlier release cannot read the messages, or the pickles in them, or would misunderstand them."""
 HEADER = "Mpreg-Lab-Protocol"
 """The header of the handshake with the number. Protocols 1 and 2 do not have it."""

@@ -104,7 +104,7 @@ def test_a_call_outlasts_its_connection_and_runs_once(cluster, url, entry, monke
         else:
             with monkeypatch.context() as dropping:
                 dropped = []
-                dropping.setattr(session.Session, "_answer_call", lambda _, message: dropped.append(message) or True)
+                dropping.setattr(session.Session, "_on_answers", lambda _, __, message: dropped.append(message))
                 may_end.set()
                 until(lambda: dropped)
             assert (len(entry), len(entry._answered)) == (0, 1)

@@ -43,11 +43,14 @@ from mpreg_lab.protocol.messages import (
     LocalRun,
     Message,
     Outcome,
+    PlainCall,
     RemoteResult,
     RunDone,
     RunUpdate,
+    StartCalls,
     Submit,
 )
+from mpreg_lab.protocol.plain_calls import Answered, plain_step, submit_of
 from mpreg_lab.transport.heartbeat import Heartbeat
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.transport.single_call import SingleCall
@@ -66,7 +69,7 @@ from .permits import PermitKeeper
 from .run_report import PastRuns
 from .run_values import RunValues
 from .sender import Sender
-from .sent_calls import PendingCall, SentCalls
+from .sent_calls import Observer, PendingCall, SentCalls
 from .single_calls import SingleCalls
 
 KEPT_RUNS = 64
@@ -81,7 +84,7 @@ _CATCH_UP_S = 1.0
 """The time for the messages that have waited behind a heartbeat while the link was down. They may cancel a held run."""
 MOST_ALONE = 50_000
 """The maximum number of runs without a client, as many as one client can have. The oldest is cancelled first."""
-RunObserver = Callable[[RunId, str, RunRecord | Step], Callable[[Message], object] | None]
+RunObserver = Callable[[RunId, str, RunRecord | Step], Observer | None]
 """Called with the id, the client and the record of a new run. Returns a function for the messages to the client.
 
 A single call has no record yet, so its step is passed instead.
@@ -157,7 +160,13 @@ class ClientRuns:
         self._served: dict[RunId, _Served] = {}
         self._single = SingleCalls(sender, router, background, lock)
         self._sent = SentCalls(
-            sender, router, lock, continue_as_run=self._continue_call, answer=self._answer, waits=self._wait_for_slot
+            sender,
+            router,
+            lock,
+            continue_as_run=self._continue_call,
+            keep_answer=self._keep_answer,
+            post=_post,
+            waits=self._wait_for_slot,
         )
         self._ended: dict[bool, OrderedDict[RunId, None]] = {True: OrderedDict(), False: OrderedDict()}
         """The ended runs, by whether their clients have requested to keep them."""
@@ -194,6 +203,7 @@ class ClientRuns:
         return {
             Submit: self._on_submit,
             Append: self._on_append,
+            StartCalls: self._on_start_calls,
             SingleCall: self._on_single_call,
             Attach: self._on_attach,
             Alive: self._on_alive,
@@ -418,8 +428,8 @@ class ClientRuns:
     # --- messages ---
 
     def _on_submit(self, peer: Peer, submit: Submit) -> None:
-        if submit.is_call and self._begin_call(peer, submit):
-            return
+        with self._lock:
+            self._sent.make_runs((submit.u,))  # Its client has reconnected, and sends it again.
         served = self._served.get(submit.u)
         if submit.u in self._answered:
             self._answer_again(peer, submit.u)
@@ -435,39 +445,41 @@ class ClientRuns:
             self._lock.send(partial(_post, peer, served.run.report.done))
         # Otherwise, the run continues, and its RunDone is the reply to both messages.
 
-    def _begin_call(self, peer: Peer, submit: Submit) -> bool:
-        """Begin a call without a run. Return False if it needs one, or is known already."""
-        run_id = submit.u
+    def _on_start_calls(self, peer: Peer, message: StartCalls) -> None:
+        if peer.text:
+            raise ProtocolError("`start-calls` must be a binary frame. With JSON, use `submit`")
         with self._lock:
-            self._sent.make_runs((run_id,))
-            is_known = run_id in self._served or run_id in self._answered or run_id in self._past
-            is_usual = not (peer.text or peer.direct or peer in self._away or self._faults)
-            if is_known or not is_usual or len(self._answered) >= MOST_KEPT_RUNS:
-                return False
-            try:
-                self._check_admission(peer, submit)
-            except MpregError:
-                return False
-            if not self._sent.accepts(submit):
-                return False
-            self._sent.begin(PendingCall(submit, peer, self._observers_of(peer, submit, None), self._lock.loop.time()))
-            return True
+            is_usual = not (self._stopped or self._faults or peer in self._away or self._calls.executor.full)
+            is_usual = is_usual and len(self._answered) < MOST_KEPT_RUNS
+            now_s = self._lock.loop.time()
+            for call in message.calls:
+                step = plain_step(call.name, call.function, call.resources, call.node)
+                if is_usual and self._needs_no_run(call, step):
+                    self._sent.begin(PendingCall(call, step, peer, self._observers_of(peer, call.u, step), now_s))
+                else:
+                    self._on_submit(peer, submit_of(call))
 
-    def _observers_of(self, peer: Peer, submit: Submit, record: RunRecord | None) -> list[Callable[[Message], object]]:
-        about = submit.workflow.steps[0] if record is None else record
-        found = [observe(submit.u, peer.name, about) for observe in self._observers]
-        return [observer for observer in found if observer is not None]
+    def _needs_no_run(self, call: PlainCall, step: Step) -> bool:
+        """Whether a call is new and valid."""
+        run_id = call.u
+        if run_id in self or run_id in self._answered or run_id in self._past or len(run_id) < _SECRET_CHARACTERS:
+            return False
+        try:
+            self._router.check(step, *call.shape)
+        except MpregError:
+            return False
+        return True
+
+    def _observers_of(self, peer: Peer, run_id: RunId, about: RunRecord | Step) -> tuple[Observer, ...]:
+        return tuple(filter(None, [observe(run_id, peer.name, about) for observe in self._observers]))
 
     def _continue_call(self, call: PendingCall) -> None:
-        plan = make_plan(call.submit.workflow, call.submit.needs)
-        self._serve(call.peer, call.submit, plan, None, call).continue_call(call)
+        submit = submit_of(call.request)
+        self._serve(call.peer, submit, make_plan(submit.workflow, submit.needs), None, call).continue_call(call)
 
-    def _answer(self, call: PendingCall, done: RunDone) -> None:
-        self._answered.add(done, call.peer)
-        self._past.add(done.u)  # A duplicate of its Submit may arrive late.
-        for observe in call.observers:
-            self._lock.send(partial(observe, done))
-        self._lock.send(partial(_post, call.peer, done))
+    def _keep_answer(self, run_id: RunId, answered: Answered, peer: Peer) -> None:
+        self._answered.add(run_id, answered, peer)
+        self._past.add(run_id)  # A duplicate of its Submit may arrive late.
 
     def _answer_again(self, peer: Peer, run_id: RunId) -> None:
         with self._lock:
@@ -613,7 +625,7 @@ class ClientRuns:
         call: PendingCall | None = None,
     ) -> EntryRun:
         """Build a run that has not started. `call` is what it continues."""
-        observers: list[Callable[[Message], object]] = []
+        observers: list[Observer] = []
 
         def tell(message: Message) -> None:
             for observe in observers:
@@ -644,7 +656,7 @@ class ClientRuns:
             throttles=self._permits.throttles,
         )
         if submit.local is None:
-            observers += self._observers_of(peer, submit, run.record) if call is None else call.observers
+            observers += self._observers_of(peer, run.id, run.record) if call is None else call.observers
         served = self._served[run.id] = _Served(run, peer, submit.is_call)
         self._runs_by_peer.setdefault(peer, set()).add(run.id)
         return run
@@ -695,7 +707,7 @@ class ClientRuns:
         ended = self._ended[kept]
         ended[served.run.id] = None
         if served.is_call and self._is_whole(done) and served.peer is not None:
-            self._answered.add(done, served.peer)
+            self._answered.add(done.u, done, served.peer)
             self._forget(served.run.id)
         elif served.peer is not None and served.peer.foreign:
             # MPREG nodes cannot request results after the end.

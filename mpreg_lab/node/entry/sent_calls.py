@@ -1,7 +1,7 @@
 """The single calls of clients in other processes. The entry node builds a run only if something unusual happens.
 
 A run costs several times as much as the rest of a brief call. So a call waits for a slot, goes to its node and is
-answered without one, in the same messages that a run of one step would send. Everything else is left to a run that
+answered without one, in a message that it shares with other calls. Everything else is left to a run that
 continues the call: an error, output, a large result, a cancellation, a lost node or link, a fault, or a long duration.
 """
 
@@ -11,17 +11,31 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
+from itertools import batched
 
 from mpreg_lab.engine import driver
 from mpreg_lab.engine.settings.caller_context import settings_of
 from mpreg_lab.errors import MpregError
 from mpreg_lab.node.router import Router
 from mpreg_lab.node.state_lock import StateLock
-from mpreg_lab.protocol.messages import Call, CallReturned, Calls, CallStarted, Chain, Message, Outcome, RunDone, Submit
+from mpreg_lab.protocol.messages import (
+    Call,
+    CallReturned,
+    Calls,
+    CallsAnswered,
+    CallStarted,
+    Chain,
+    Message,
+    Outcome,
+    PlainAnswer,
+    PlainCall,
+)
+from mpreg_lab.protocol.plain_calls import MOST_TOGETHER, SMALL_BYTES, Answered
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import NodeName, RunId
-from mpreg_lab.workflow.model import Step, Workflow
-from mpreg_lab.workflow.record import RecordChanges, RunStatus, StepState, StepStatus, times_of_function
+from mpreg_lab.values.payload import CannotTravelError, Payload
+from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.record import times_of_function
 from mpreg_lab.workflow.scheduling.ready import Demand
 
 from .run_calls import on_node_s, report_time_s
@@ -31,27 +45,28 @@ _FORGOTTEN_TOGETHER = 64
 """A node is told to discard the results of so many calls in one message, or of fewer after some time."""
 
 
+Observer = Callable[[Message | Answered], object]
+
+
 @dataclass(slots=True, eq=False)
 class PendingCall:
     """A call that has not ended. Its times are on the clock of the loop.
 
     Attributes:
+        step: It has no arguments.
         observers: They receive the messages for its client too.
         node: The node to which it was sent. None: it waits for a slot.
         started_s: When the node has reported its start. None: it has not, as for any brief call.
     """
 
-    submit: Submit
+    request: PlainCall
+    step: Step
     peer: Peer
-    observers: list[Callable[[Message], object]]
+    observers: Sequence[Observer]
     began_s: float
     node: NodeName | None = None
     sent_s: float = 0.0
     started_s: float | None = None
-
-    @property
-    def step(self) -> Step:
-        return self.submit.workflow.steps[0]
 
 
 class SentCalls:
@@ -61,7 +76,8 @@ class SentCalls:
 
     Args:
         continue_as_run: Begins the run of a call that has just been removed here.
-        answer: Sends the last message of a call to its client.
+        keep_answer: Keeps an answer until its client has confirmed it.
+        post: Sends a message whose value may be impossible to encode.
         waits: Called with this object when calls wait for a free slot.
     """
 
@@ -75,20 +91,24 @@ class SentCalls:
         lock: StateLock,
         *,
         continue_as_run: Callable[[PendingCall], object],
-        answer: Callable[[PendingCall, RunDone], object],
+        keep_answer: Callable[[RunId, Answered, Peer], object],
+        post: Callable[[Peer, Message], object],
         waits: Callable[[SentCalls], object],
     ) -> None:
         self._sender = sender
         self._router = router
         self._lock = lock
         self._continue_as_run = continue_as_run
-        self._answer = answer
+        self._keep_answer = keep_answer
+        self._post = post
         self._waits = waits
         self._calls: dict[RunId, PendingCall] = {}
         self._queues: dict[Demand, deque[PendingCall]] = {}
         """The calls that wait for a slot, and some that have become runs since."""
         self.queued = 0
         self._unforgotten: dict[NodeName, list[RunId]] = {}
+        self._answers: list[tuple[PendingCall, Answered]] = []
+        """Those that have not been sent."""
         self._has_timer = False
 
     def __len__(self) -> int:
@@ -97,21 +117,11 @@ class SentCalls:
     def __contains__(self, call: object) -> bool:
         return call in self._calls
 
-    def accepts(self, submit: Submit) -> bool:
-        """Whether a call can begin without a run."""
-        if not _is_plain_call(submit):
-            return False
-        try:
-            self._router.check(submit.workflow.steps[0], *submit.shapes[0])
-        except MpregError:
-            return False  # A run reports it.
-        return True
-
     def begin(self, call: PendingCall) -> None:
         """Send a call to a node, or let it wait for a slot."""
         step = call.step
         demand = step.function, step.resources, step.node, None
-        self._calls[call.submit.u] = call
+        self._calls[call.request.u] = call
         self.queued += 1
         if demand in self._queues or not self._place(call):
             self._queues.setdefault(demand, deque()).append(call)
@@ -128,7 +138,7 @@ class SentCalls:
             return True
         placed = 0
         while queue and placed < most:
-            is_pending = queue[0].submit.u in self._calls
+            is_pending = queue[0].request.u in self._calls
             if is_pending and not self._place(queue[0]):
                 return placed > 0
             queue.popleft()
@@ -139,25 +149,25 @@ class SentCalls:
 
     def _place(self, call: PendingCall) -> bool:
         """Send a call to a node, or leave it to a run. Return False if all nodes that can run it are busy."""
-        submit, step = call.submit, call.step
+        request, step = call.request, call.step
         if self._router.amounts.stocks and self._router.needs_of(step):
-            self.make_runs((submit.u,))  # Only a run counts amounts.
+            self.make_runs((request.u,))  # Only a run counts amounts.
             return True
         try:
             node = self._router.choose(step)
         except MpregError:
-            self.make_runs((submit.u,))  # The run reports it.
+            self.make_runs((request.u,))  # The run reports it.
             return True
         if node is None:
             return False
         if not self._sender.is_own_kind(node):
-            self.make_runs((submit.u,))
+            self.make_runs((request.u,))
             return True
         self.queued -= 1
         call.node, call.sent_s = node, self._lock.loop.time()
         self._router.began(node, step)
-        chain = Chain((Call(0, step.name, step.function, submit.arguments[0], is_kept=True),))
-        self._sender.send_calls(node, Calls(submit.u, (chain,), settings=submit.settings or settings_of(submit.u)))
+        chain = Chain((Call(0, step.name, step.function, request.arguments, is_kept=True),))
+        self._sender.send_calls(node, Calls(request.u, (chain,), settings=request.settings or settings_of(request.u)))
         return True
 
     def take_outcomes(self, run: RunId, node: NodeName, outcomes: Sequence[Outcome]) -> bool:
@@ -179,11 +189,11 @@ class SentCalls:
 
     def _end(self, call: PendingCall, node: NodeName, outcome: CallReturned) -> None:
         """Answer with the record that a run would have. See `RunCalls.returned`."""
-        submit, step, usage = call.submit, call.step, outcome.usage
+        request, step, usage = call.request, call.step, outcome.usage
         assert outcome.value is not None
-        del self._calls[submit.u]
+        del self._calls[request.u]
         self._router.ended(node, step, outcome.ran_s + report_time_s(outcome))
-        self._forget_soon(node, submit.u)
+        self._forget_soon(node, request.u)
 
         now_s = self._lock.loop.time() - call.began_s
         sent_s = call.sent_s - call.began_s
@@ -192,23 +202,31 @@ class SentCalls:
             ended_s -= max(0.0, now_s - sent_s - on_node_s(outcome)) / 2
         started_s = ended_s - outcome.ran_s
         if usage is not None:
-            usage.in_bytes = submit.arguments[0].packed_bytes or None
+            usage.in_bytes = request.arguments.packed_bytes or None
             usage.kept_s = 0.0
             packing_s = usage.overhead.packing_s
             started_s, ended_s = times_of_function(started_s - packing_s, ended_s - packing_s, usage)
-        row = StepState(
-            status=StepStatus.DONE,
-            node=node,
-            attempts=1,
-            ready_s=0.0,
-            sent_s=sent_s,
-            started_s=started_s,
-            ended_s=ended_s,
-            known_s=known_s,
-            usage=usage,
-        )
-        changes = RecordChanges(0, 1, {0: row}, RunStatus.DONE, now_s, now_s, self._router.nodes, ())
-        self._answer(call, RunDone(submit.u, {step.name: outcome.value}, version=1, changes=changes))
+        answer = PlainAnswer(request.u, outcome.value, node, sent_s, started_s, ended_s, known_s, now_s, usage)
+        answered = Answered(answer, step.name, self._router.nodes)
+        self._keep_answer(request.u, answered, call.peer)
+        if not self._answers:
+            self._lock.send(self._post_answers)
+        self._answers.append((call, answered))
+
+    def _post_answers(self) -> None:
+        with self._lock:
+            ended, self._answers = self._answers, []
+        small: dict[Peer, list[Answered]] = {}
+        for call, answered in ended:
+            for observe in call.observers:
+                observe(answered)
+            if _is_small(answered.answer.value):
+                small.setdefault(call.peer, []).append(answered)
+            else:
+                self._post(call.peer, answered.as_done())
+        for peer, answers in small.items():
+            for batch in batched(answers, MOST_TOGETHER, strict=False):
+                peer.post(CallsAnswered(tuple([each.answer for each in batch]), batch[-1].nodes))
 
     def make_runs(self, calls: Iterable[RunId]) -> None:
         """Let runs continue these calls. Other ids are ignored."""
@@ -255,12 +273,9 @@ class SentCalls:
                 self._set_timer()
 
 
-def _is_plain_call(submit: Submit) -> bool:
-    """Whether a message has one step, and no options except where it runs."""
-    if not (len(submit.workflow.steps) == len(submit.arguments) == len(submit.shapes) == 1):
+def _is_small(value: Payload) -> bool:
+    try:
+        value.pack()  # A node of this process leaves that to the message.
+    except CannotTravelError:
         return False
-    (step,) = submit.workflow.steps
-    workflow = Workflow((Step(step.name, step.function, resources=step.resources, node=step.node),))
-    return submit == Submit(
-        submit.u, workflow, ((),), submit.arguments, submit.shapes, keep=True, settings=submit.settings, is_call=True
-    )
+    return value.packed_bytes <= SMALL_BYTES
