@@ -115,6 +115,7 @@ class AsyncClient:
         self._sent_libraries: set[str] = set()
         self._libraries = LibraryCheck(partial(getattr, self._address, "nodes"))
         self._placements = Placements()
+        self._bare_context: CallerContext | None = None
         self._call_directly: Callable[[Step, bool], SingleCall | None] | None = None
         """Makes a call of an MPREG server, given whether its caller waits. It returns None for any other call."""
 
@@ -315,10 +316,10 @@ class AsyncClient:
             return None  # A run names the argument.
         if context.depends_on_libraries:
             self.check_assigned(context, (step,))
-        cancel = partial(call_soon, self._session.loop, self._session.cancel)
-        call = SentCall(step, arguments, context.settings if is_trusted else "", self._new_run, cancel)
+        elif context.is_bare:  # With thousands of calls in progress, the garbage collector visits each context.
+            context = self._bare_context = self._bare_context or context
+        call = SentCall(step, arguments, context.settings if is_trusted else "", self)
         contexts[call.id] = context
-        call.on_end(partial(contexts.pop, call.id, None))
         started.append(call)
         self._session.send_call(call)
         return call
@@ -328,6 +329,9 @@ class AsyncClient:
         run.copies_results = not self._share_values
         run.can_define = self._functions is not None
         return run
+
+    def _cancel(self, run_id: RunId) -> None:
+        call_soon(self._session.loop, self._session.cancel, run_id)
 
     def check_assigned(self, context: CallerContext, steps: Iterable[Step]) -> None:
         """Send other machines only the attributes of libraries that work has used there. Warn of missing ones."""

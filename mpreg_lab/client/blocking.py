@@ -7,7 +7,7 @@ import concurrent.futures
 import contextvars
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from functools import partial, wraps
 from pathlib import Path
 from types import TracebackType
@@ -188,11 +188,10 @@ async def wait_async(
     loop = asyncio.get_running_loop()
     waiters = _waiters.get(loop) or _waiters.setdefault(loop, _Waiters(loop))
     ended = loop.create_future()
-    at_end(partial(waiters.end, ended))
+    at_end(_Wake(waiters, ended))
     waiters.enter()
     try:
-        async with asyncio.timeout(timeout) if timeout is not None else nullcontext():
-            await ended
+        await (ended if timeout is None else asyncio.wait_for(ended, timeout))
     except asyncio.CancelledError as stop:
         work.cancel()
         _render(stop)
@@ -256,6 +255,19 @@ class _Waiters:
 
     def _tick(self) -> None:
         self._timer = self._loop.call_later(_SLICE_S, self._tick)
+
+
+class _Wake:
+    """Lets a task continue. A partial would be four objects for the garbage collector, for each call in progress."""
+
+    __slots__ = ("_ended", "_waiters")
+
+    def __init__(self, waiters: _Waiters, ended: asyncio.Future[None]) -> None:
+        self._waiters = waiters
+        self._ended = ended
+
+    def __call__(self) -> None:
+        self._waiters.end(self._ended)
 
 
 _waiters: dict[asyncio.AbstractEventLoop, _Waiters] = {}

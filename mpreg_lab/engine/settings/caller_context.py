@@ -103,6 +103,12 @@ class CallerContext:
         """Whether it matters which libraries the work uses."""
         return bool(self.assigned or self.open_contexts)
 
+    @property
+    def is_bare(self) -> bool:
+        """Whether it has no variables and no settings. Any such context can take the place of another."""
+        has_options = self._per_thread or self._old_numpy or self.pandas or self._regional
+        return not (self._variables or has_options or self.depends_on_libraries or self.of_loop is not None)
+
     def fit_to(
         self,
         steps: Iterable[Step],
