@@ -2,11 +2,14 @@
 
 import asyncio
 
+import pytest
+
 from benchmarks.socket_calls import table
 
 
-def test_the_table_has_figures_for_both_ways():
+@pytest.mark.slow
+def test_the_table_has_figures_for_each_way():
     rows = [line.strip("| ").split(" | ") for line in asyncio.run(table(calls=5, rounds=1)).splitlines()[2:]]
 
-    assert [row[0] for row in rows] == ["a bare websocket", "`AsyncClient.call`"]
+    assert {"a bare websocket", "`AsyncClient.call`", "1 MB: `AsyncClient.call`"} < {row[0] for row in rows}
     assert all(float(figure.replace(",", "")) > 0 for row in rows for figure in row[1:])

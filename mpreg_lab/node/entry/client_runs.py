@@ -325,6 +325,7 @@ class ClientRuns:
             for served in list(self._served.values()):
                 served.run.lost(name, unsent, reason, is_member=is_member, crash=crash)
             self._single.lost(name, unsent, reason)
+            self._slots_are_free()  # Otherwise, steps would wait forever for a slot of that node.
 
     def note_starts(self, node: NodeName, journal: Crash) -> None:
         """Record the calls that a blocked node is making, according to its journal."""
