@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -97,9 +98,26 @@ def drawn(seed: int) -> Service:
     load["seconds"] = _REQUESTS / capacity
     if chance.random() < 0.5:
         # By Little's law, so many callers just fill the planted stage.
-        filling = capacity * (sum(each.seconds for each in stages) - seconds) + nodes * slots
+        filling = capacity * (sum(each.seconds for each in stages) - seconds) + stage.options.get("limit", nodes * slots)
         load = {"callers": round(2.5 * filling) if is_queued else nodes * slots, "seconds": load["seconds"]}
     return Service(seed, kind, planted, tuple(stages), slots, chance.choice((0.0, 0.2, 0.5)), load)
+
+
+def varying(seconds: float, spread: float) -> float:
+    return seconds * runtime.uniform(1 - spread, 1 + spread)
+
+
+def pool_of(size: int, seconds: float, spread: float = 0.0) -> Callable[[], float]:
+    """Return a function that returns how long a call takes behind a pool."""
+    free_s = [0.0] * size
+
+    def with_wait_s() -> float:
+        now_s = runtime.monotonic()
+        free_s.sort()
+        free_s[0] = max(free_s[0], now_s) + varying(seconds, spread)
+        return free_s[0] - now_s
+
+    return with_wait_s
 
 
 def work(*_: object, stage: Stage, spread: float) -> None:
@@ -108,7 +126,7 @@ def work(*_: object, stage: Stage, spread: float) -> None:
         runtime.sleep(stage.failure_s)
         raise ConnectionError("busy")
     factor = stage.slow_by if step.node.endswith("-0") else 1.0
-    runtime.sleep(stage.seconds * factor * runtime.uniform(1 - spread, 1 + spread))
+    runtime.sleep(varying(stage.seconds * factor, spread))
 
 
 def measured(service: Service) -> LoadResult:

@@ -7,6 +7,7 @@ import pytest
 
 from mpreg_lab import Ref, Step, Workflow, current_step, load_test, runtime
 
+from .planted import pool_of, varying
 from .test_load import links_take_no_time as links_take_no_time
 from .test_load import load_of, serve, simulated
 from .test_load_verdicts import step
@@ -14,27 +15,10 @@ from .test_load_verdicts import step
 THREE = {"a": [], "b": [], "c": []}
 
 
-def varying(seconds, spread):
-    return seconds * runtime.uniform(1 - spread, 1 + spread)
-
-
-def pool_of(size, spread=0.0):
-    """Return a function that returns how long a call takes behind a pool."""
-    free_s = [0.0] * size
-
-    def seconds():
-        now_s = runtime.monotonic()
-        free_s.sort()
-        free_s[0] = max(free_s[0], now_s) + varying(0.05, spread)
-        return free_s[0] - now_s
-
-    return seconds
-
-
 @pytest.mark.parametrize("load", [{"callers": (1, 4, 16), "seconds": 2}, {"rate": "auto"}], ids=["callers", "search"])
 @pytest.mark.parametrize(("size", "slots", "spread"), [(1, 2, 0), (1, 16, 0.5), (3, 3, 0.2)])
 def test_a_lock_or_a_pool_is_not_taken_for_slots(load, size, slots, spread):
-    seconds = pool_of(size, spread)
+    seconds = pool_of(size, 0.05, spread)
 
     found = load_of(lambda: runtime.sleep(seconds()), slots=slots, **load)
 
@@ -44,7 +28,7 @@ def test_a_lock_or_a_pool_is_not_taken_for_slots(load, size, slots, spread):
 
 
 def test_a_pool_in_an_async_function_is_named():
-    seconds = pool_of(2)
+    seconds = pool_of(2, 0.05)
 
     async def query():
         await asyncio.sleep(seconds())
