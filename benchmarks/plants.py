@@ -214,11 +214,12 @@ def real_causes(seed: int) -> Iterator[Plant]:
     """Yield the plants that need real threads, loops and processors."""
     chance = Random(seed)
     seconds, count, size = chance.uniform(0.03, 0.06), chance.randint(200_000, 400_000), chance.randint(2, 3)
+    waits, python, native = partial(time.sleep, seconds), partial(crunch, count), partial(digest, 100 * count)
     lock, semaphore, connections = threading.Lock(), asyncio.Semaphore(size), queue.Queue[int]()
     for number in range(size):
         connections.put(number)
 
-    def locked(work: Callable[[], object] = partial(time.sleep, seconds)) -> None:
+    def locked(work: Callable[[], object] = waits) -> None:
         with lock:
             work()
 
@@ -248,7 +249,6 @@ def real_causes(seed: int) -> Iterator[Plant]:
         with vars(time).setdefault("lock_of_plant", threading.Lock()):  # A lock cannot be sent.
             time.sleep(seconds)
 
-    waits, python, native = partial(time.sleep, seconds), partial(crunch, count), partial(digest, 100 * count)
     processes, many = {"processes": True}, usable_processors() + 1
     for name, bench, function, cause in [
         ("threading.Lock, with few slots", Bench(None, 4), locked, "lock"),

@@ -64,6 +64,9 @@ class Times(_Sums):
     path_travel_s: float = 0.0
     path_retries_s: float = 0.0
     path_ran_s: float = 0.0
+    later_attempts: int = 0
+    """The attempts that were not the first of their step. `later_done` has those that have succeeded."""
+    later_done: int = 0
 
     @property
     def path(self) -> Parts:
@@ -138,12 +141,19 @@ class MachineUse(msgspec.Struct, frozen=True):
         own_cpu_s: The processor time of this process.
         waited_s: For how long threads of the nodes were ready to run while others had the processors. 0: unknown.
         gil_share: How often a thread of this process had to wait for the GIL. None: unknown.
+        stolen_share: How much of the time in which a virtual machine wanted a processor its host has given to others.
+            Threads count that neither as running nor as waiting.
     """
 
     processors: int
     own_cpu_s: float
     waited_s: float = 0.0
     gil_share: float | None = None
+    stolen_share: float = 0.0
+
+    def ready_s(self, cpu_s: float) -> float:
+        """Return for how long threads that have computed for some time have lacked a processor, for any reason."""
+        return self.waited_s + cpu_s * self.stolen_share / max(1 - self.stolen_share, 1e-3)
 
 
 class Account(msgspec.Struct, frozen=True):
@@ -324,6 +334,7 @@ class _Row:
         self.started_s, self.ended_s, self.there_s, self.back_s = started_s, ended_s, there_s, back_s
         times = self.times = step.on(table.node[key] if is_sent else None)
         times.steps += 1
+        times.later_attempts += bool(self.retries)
         times.queued_s += max(0.0, started_s - there_s - ready_s)
         times.travel_s += there_s + back_s
         times.ran_s += ran_s
@@ -331,6 +342,7 @@ class _Row:
         times.held_s += max(0.0, min(ended_s + back_s, left_s) - started_s + there_s)
         if status is StepStatus.DONE:
             add_success(times, ran_s, there_s + back_s)
+            times.later_done += bool(self.retries)
 
     def _add_attempts(self, table: StepTable, step: StepAccount, ready_s: float, left_s: float) -> float:
         """Add the attempts before the last, each with the pause after it. Return when the last one was ready."""
@@ -341,6 +353,7 @@ class _Row:
         for attempt, next_s in zip(attempts, [*(each.sent_s for each in attempts[1:]), ready_s], strict=True):
             times, lost_s = step.on(attempt.node), max(0.0, next_s - attempt.sent_s)
             times.failed_attempts += 1
+            times.later_attempts += bool(self.retries)
             times.failed_s += attempt.ended_s - attempt.sent_s
             times.held_s += max(0.0, min(attempt.ended_s, left_s) - attempt.sent_s)
             times.retries_s += lost_s

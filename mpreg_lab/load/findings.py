@@ -10,7 +10,7 @@ from mpreg_lab.workflow.record import FaultKind, RunStatus
 
 from .plan import MOST_IN_FLIGHT, Limit
 from .search import bounds
-from .statistics import ENOUGH_LATENCIES, NOT_SENT, RANKS, UNSETTLED, LevelFigures, Measurement
+from .statistics import ENOUGH_LATENCIES, NOT_SENT, RANKS, UNSETTLED, LevelFigures, Measurement, requests_for
 from .verdict import Bottleneck, names_text, verdict_of
 
 _LEVELS_OFF = 0.9
@@ -111,7 +111,9 @@ def _kept_up(measured: Measurement) -> str:
 
 def _too_short(figures: LevelFigures) -> str:
     seconds = math.ceil(ENOUGH_LATENCIES * figures.mean_s)
-    return f"The level with {figures.level} is too short to tell whether it is kept. Give it {seconds} seconds."
+    return (
+        f"The level with {figures.level} is too short to tell whether it is kept. Give it {counted(seconds, 'second')}."
+    )
 
 
 def probe_text(measured: Measurement, figures: LevelFigures) -> str:
@@ -140,6 +142,9 @@ def _capacity(measured: Measurement) -> str:
         return f"The capacity{within} is at least {low:,g} per second. " * bool(low) + _too_short(short[0])
     if not low:
         return "" if high is None else f"No rate is kept{within}, not even {high:,g} per second."
+    if measured.best is None:
+        seconds = math.ceil(requests_for(plan.limits) / low)
+        return f"The probes have too few requests to tell the capacity{within}. Give them {seconds} seconds."
     if high is None or measured.status is not RunStatus.DONE or measured.ending:
         return f"The capacity{within} is at least {low:,g} per second."
     return f"The capacity{within} is {low:,g} per second, and {high:,g} is too much."

@@ -8,7 +8,7 @@ from contextlib import ExitStack
 from typing import NamedTuple
 
 from mpreg_lab import runtime
-from mpreg_lab.system.machine import has_gil, queued_s, usable_processors
+from mpreg_lab.system.machine import has_gil, processor_times_s, queued_s, usable_processors
 from mpreg_lab.system.run_queues import queued_by_thread_s
 
 from .account import MachineUse
@@ -26,6 +26,8 @@ class Reading(NamedTuple):
     queued_s: dict[int, float]
     probes: int
     waits: int
+    busy_s: float
+    stolen_s: float
 
 
 class MachineGauge:
@@ -61,11 +63,14 @@ class MachineGauge:
         """Read the counters. Those of threads are files, each of which would wait for the GIL under load."""
         processes = (list(self._processes()) or [os.getpid()]) if is_idle else []
         threads = {thread: each_s for process in processes for thread, each_s in queued_by_thread_s(process).items()}
-        return Reading(runtime.process_time(), threads, self._probes, self._waits)
+        busy_s, stolen_s = processor_times_s() if is_idle else (0.0, 0.0)
+        return Reading(runtime.process_time(), threads, self._probes, self._waits, busy_s, stolen_s)
 
     def use_since(self, first: Reading, *, is_idle: bool) -> MachineUse:
         last = self.read(is_idle=is_idle and bool(first.queued_s))
         waited_s = sum(each_s - first.queued_s.get(thread, 0.0) for thread, each_s in last.queued_s.items())
         probes = last.probes - first.probes
         gil_share = (last.waits - first.waits) / probes if probes >= _FEWEST_PROBES else None
-        return MachineUse(usable_processors(), last.cpu_s - first.cpu_s, waited_s, gil_share)
+        busy_s = last.busy_s - first.busy_s
+        stolen_share = (last.stolen_s - first.stolen_s) / busy_s if busy_s > 0 else 0.0
+        return MachineUse(usable_processors(), last.cpu_s - first.cpu_s, waited_s, gil_share, stolen_share)

@@ -53,21 +53,33 @@ def slow_nodes(name: str, step: StepAccount, down: Collection[str]) -> SlowNodes
 
     if not (slow := [node for node, own in nodes.items() if is_slow(node, own)]):
         return None
+    fast_travel_s = median(each.done_travel_s / each.done for each in fast)
+
+    def is_far(own: Times) -> bool:
+        return own.done_travel_s / own.done - fast_travel_s >= (_mean_s(own) - fast_s) / 2
+
+    # A slow link and a slow machine have different remedies, so only the nodes that are like the worst one count.
+    worst = max((nodes[node] for node in slow), key=lambda own: own.done_s - own.done * fast_s)
+    slow = [node for node in slow if is_far(nodes[node]) == is_far(worst)]
     total = Times.summed([nodes[node] for node in slow])
-    travel_s = total.done_travel_s - total.done * median(each.done_travel_s / each.done for each in fast)
+    travel_s = total.done_travel_s - total.done * fast_travel_s
     return SlowNodes(name, slow, _mean_s(total) / fast_s, total.done_s - total.done * fast_s, travel_s)
 
 
 def failing_nodes(name: str, step: StepAccount, down: Collection[str]) -> FailingNodes | None:
-    """Return the nodes on which clearly more attempts fail than on the others. Those that were down do not count."""
-    tried = {node: each.steps + each.failed_attempts for node, each in step.nodes.items() if node and node not in down}
-    shares = {node: 1 - step.nodes[node].done / count for node, count in tried.items() if count}
+    """Return the nodes on which clearly more attempts fail than on the others. Those that were down do not count.
+
+    Only first attempts are compared. A retry goes to another node, which would seem better if waiting has helped.
+    """
+    nodes = {node: each for node, each in step.nodes.items() if node and node not in down}
+    tried = {node: each.steps + each.failed_attempts - each.later_attempts for node, each in nodes.items()}
+    failed = {node: tried[node] - each.done + each.later_done for node, each in nodes.items()}
+    shares = {node: failed[node] / count for node, count in tried.items() if count}
     least = min(shares.values(), default=0.0)
     failing = [node for node, share in shares.items() if share > max(_FAILS_MORE * least, _MANY_FAIL)]
     failing = [node for node in failing if tried[node] >= _LEAST_STEPS]
     if not failing:
         return None
-    failed = {node: count - step.nodes[node].done for node, count in tried.items()}
     own_failed, own = sum(map(failed.__getitem__, failing)), sum(map(tried.__getitem__, failing))
     all_failed, every = sum(failed.values()), sum(tried.values())
     # The test of two proportions.

@@ -259,6 +259,7 @@ def _checked(test: LoadTest, result: LoadResult) -> LoadResult:
         error.add_note("\n".join(missed))
     elif error is None and plan.limits and plan.searches and measured.status is RunStatus.DONE and not measured.best:
         error = LoadTestError("the load test has found no rate that the cluster keeps up with")
+        error.add_note(result.finding)
     elif error is None and plan.limits and not _has_tried_all(measured):
         error = LoadTestError("the load test has ended before all levels were checked against its limits")
     if error is None:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Sequence
 
 from .plan import LONGEST_S, MOST_LEVELS, MOST_RATE, Level, LoadPlan
-from .statistics import LevelFigures, passing
+from .statistics import LevelFigures, passing, requests_for
 
 PRECISION = 1.05
 """The search ends when a rate that passes and one that fails are this close. Measuring adds its own error."""
@@ -20,6 +20,8 @@ _PROBE_REQUESTS = 80
 """With so many, a rate that is 4% too high leaves a backlog that can be told from chance."""
 _PROBE_LATENCIES = 10
 _PROBE_S = (2.0, 10.0)
+_FOR_LIMITS_S = 60.0
+"""A probe is extended up to this time, until it has the requests that the percentiles of the limits need."""
 
 
 def next_probe(plan: LoadPlan, probes: Sequence[LevelFigures], guess_per_s: float, fastest_s: float) -> Level | None:
@@ -59,7 +61,8 @@ def bounds(plan: LoadPlan, probes: Sequence[LevelFigures]) -> tuple[float, float
 def probe_seconds(plan: LoadPlan, level: Level, fastest_s: float) -> float:
     """Return the duration of a probe. A growing backlog needs enough requests, and several times their latency."""
     enough_s = min(max(_PROBE_S[0], _PROBE_REQUESTS / level.amount), _PROBE_S[1])
-    return plan.seconds or min(max(enough_s, _PROBE_LATENCIES * fastest_s), LONGEST_S / MOST_LEVELS)
+    seconds = plan.seconds or min(max(enough_s, _PROBE_LATENCIES * fastest_s), LONGEST_S / MOST_LEVELS)
+    return max(seconds, min(requests_for(plan.limits) / level.amount, _FOR_LIMITS_S))
 
 
 def _probe(rate: float) -> Level:

@@ -96,7 +96,7 @@ class Requests:
         latency_s, outcome = self.latency_s, self.outcome
         return sorted([math.inf if outcome[row] else latency_s[row] for row in rows])
 
-    def growth_per_s(self, rows: Iterable[int], rate: float, began_s: float, seconds: float) -> float:
+    def growth_per_s(self, rows: Iterable[int], rate: float, began_s: float, seconds: float, is_probe: bool) -> float:
         """Return how many requests join the backlog of a level each second. 0: it does not grow up to the end.
 
         By Little's law, the backlog is the rate times the latency. Counting the requests in flight instead would take
@@ -117,7 +117,9 @@ class Requests:
         # Work whose time varies moves the quartile of a few requests by chance.
         spreads_s = sorted([(part[-1] - part[0]) / len(part) for part in parts])
         chance_s = 2 * percentile(spreads_s, 50)
-        is_large = gain_s > max(_GROWTH * seconds, _GROWN_REQUESTS / rate, chance_s)
+        # A probe of slow work has few requests, so a rate just above the capacity adds less than two to the backlog.
+        is_steady = is_probe and len(parts) == _PARTS_OF_LEVEL and all(old < new for old, new in pairwise(lows_s))
+        is_large = gain_s > max(_GROWTH * seconds, 0.0 if is_steady else _GROWN_REQUESTS / rate, chance_s)
         if not is_large or lows_s[-1] <= lows_s[-2] or lows_s[-1] - lows_s[-3] < _STILL_GROWS * gain_s:
             return 0.0
         slope = gain_s / (seconds * (len(parts) - 1 - first) / len(parts))
@@ -135,6 +137,11 @@ def percentiles(sorted_s: Sequence[float], ranks: Iterable[float]) -> dict[float
 def requests_needed(rank: float) -> int:
     """Return the number of requests from which a percentile is more than the slowest one: 20 for p95."""
     return 1 if rank == 100 else max(_LEAST_REQUESTS, math.ceil(round(100 / (100 - rank), 6)))
+
+
+def requests_for(limits: Iterable[Limit]) -> int:
+    """Return the number of requests that a level needs to be judged by some limits."""
+    return max((requests_needed(limit.rank) for limit in limits if limit.figure == "latency"), default=0)
 
 
 class StepTimes(msgspec.Struct):
@@ -283,7 +290,7 @@ class LevelTally:
         self.started = 0
         self.is_closed = self.is_behind = False
         self._ranks = {*RANKS, 100, *(limit.rank for limit in plan.limits if limit.figure == "latency")}
-        self._requests = requests
+        self._requests, self._is_probe = requests, plan.searches
         self._first_row = len(requests)
         self._rows = array("I") if plan.is_spike else None
         """None: they are consecutive."""
@@ -341,6 +348,9 @@ class LevelTally:
         seconds = self.seconds if is_complete else min(self.seconds, now_s - self.began_s)
         elapsed_s = max(seconds, (self._last_end_s if is_complete else now_s) - self.began_s)
         account = self.ledger.account(seconds, elapsed_s)
+        growth_per_s = 0.0
+        if rate and is_complete:
+            growth_per_s = self._requests.growth_per_s(rows[::stride], rate, self.began_s, seconds, self._is_probe)
         return LevelFigures(
             self.level,
             self.began_s,
@@ -354,7 +364,7 @@ class LevelTally:
             is_complete,
             seconds,
             elapsed_s - seconds,
-            self._requests.growth_per_s(rows[::stride], rate, self.began_s, seconds) if rate and is_complete else 0.0,
+            growth_per_s,
             account,
         )
 
@@ -513,7 +523,8 @@ class Measurement(msgspec.Struct, frozen=True):
     def best(self) -> LevelFigures | None:
         """The level with the highest rate that was kept within the limits. None: there is none."""
         found = [] if self.ending == UNSETTLED else passing(self.plan, self.levels)
-        return max(reversed(found), key=lambda each: each.level.amount, default=None)
+        best = max(reversed(found), key=lambda each: each.level.amount, default=None)
+        return None if best and self.plan.searches and best.calls < requests_for(self.plan.limits) else best
 
     @property
     def judged(self) -> tuple[LevelFigures, ...]:

@@ -20,13 +20,18 @@ _SAME_CROWD = 1.05
 _LEAST_GROWTH_S = 0.005
 """A busy machine adds less."""
 _LEAST_REQUESTS = 5
+_UNUSUAL = 2.0
+"""The fastest of some calls whose times vary by themselves is rarely so many standard deviations below their mean."""
 
 
 class Crowding(NamedTuple):
-    """A step that takes `busy_s` at the level of the verdict, and `calm_s` at the level `calm`."""
+    """A step that takes `busy_s` at the level of the verdict, and `calm_s` at the level `calm`.
+
+    If that is None, `calm_s` is only the time of the first answer, which proves nothing.
+    """
 
     step: str
-    calm: LevelFigures
+    calm: LevelFigures | None
     calm_s: float
     busy_s: float
 
@@ -36,7 +41,7 @@ class Trends(NamedTuple):
 
     Attributes:
         drift: How many times as long functions take at the end, for reasons of time alone. 1: no clear change.
-        has_calm_level: Whether a level has less load than that of the verdict.
+        has_calm_level: Whether a level has clearly fewer calls at once than that of the verdict.
     """
 
     drift: float = 1.0
@@ -50,7 +55,37 @@ def trends_of(measured: Measurement, busiest: LevelFigures) -> Trends:
     drift = 1.0 if measured.faults else _drift(levels, measured.points)
     lower = [each for each in levels if each.level.amount < busiest.level.amount]
     calm = min(lower, key=lambda each: each.level.amount, default=None)
-    return Trends(drift, None if calm is None else _crowding(calm, busiest, drift), calm is not None)
+    crowding = None if calm is None else _crowding(calm, busiest, drift)
+    has_calm_level = calm is not None and _CROWDED * _at_once(calm) <= _at_once(busiest)
+    if crowding is None and drift == 1 and not measured.faults:
+        crowding = _since_first_answer(measured, busiest)
+    return Trends(drift, crowding, has_calm_level)
+
+
+def _at_once(level: LevelFigures) -> float:
+    assert level.account is not None
+    return sum(step.total.ran_s for step in level.account.steps.values()) / level.account.elapsed_s
+
+
+def _since_first_answer(measured: Measurement, busy: LevelFigures) -> Crowding | None:
+    """Find a step that takes far longer than in the first answer, which has met no queue inside a function."""
+    assert busy.account is not None
+    if measured.graph is None or any(each.account and _at_once(each) < _CROWDED for each in measured.levels):
+        return None
+    points = [each for each in measured.points if each.parts is not None and each.at_s >= busy.began_s]
+    (_, early_s), (_, late_s) = _window(points[: len(points) // 3], 1.0), _window(points[len(points) // 2 :], 1.0)
+    # Above the capacity, the times inside a function spread because they grow.
+    is_growing = bool(busy.growth_per_s) and late_s >= _DRIFTS * early_s > 0
+    for name, state in measured.graph.steps.items():
+        step = busy.account.steps.get(name)  # The items of a fan-out have other names, and may differ.
+        times = None if step is None else step.nodes.get(state.node or "")
+        if times is None or times.done < _LEAST_REQUESTS or state.ran_s is None:
+            continue
+        busy_s, deviation_s = _inside_s(times), math.sqrt(variance_of_mean(times) * (times.done - 1))
+        is_longer = busy_s >= max(_DRIFTS * state.ran_s, state.ran_s + _LEAST_GROWTH_S)
+        if is_longer and (is_growing or busy_s - state.ran_s >= _UNUSUAL * deviation_s):
+            return Crowding(name, None, state.ran_s, busy_s)
+    return None
 
 
 def _drift(levels: Sequence[LevelFigures], points: Sequence[Point]) -> float:

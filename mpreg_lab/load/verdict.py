@@ -66,6 +66,7 @@ _READY = (0.25, 0.6)
 _BRIEF_S = 0.002
 _DISTANT_S = 0.005
 """Less time outside of the steps is the cost of any request."""
+_AWAIT = "Await its slow calls, or define it without async."
 
 
 class Bottleneck(msgspec.Struct, frozen=True):
@@ -73,7 +74,7 @@ class Bottleneck(msgspec.Struct, frozen=True):
 
     Attributes:
         cause: "slots", "limit", "rate", "retries", "link", "node", "lock", "loop", "drift", "gil", "processors",
-            "function" or "generator". It is "none" if no cause dominates.
+            "function" or "generator". It is "none" if no cause dominates, or the test cannot tell.
         text: The evidence and the remedy, in a sentence or two.
         step: The variable of the step in the cell, or its name in the workflow. None: the cause has no step.
         function: The function of that step.
@@ -129,13 +130,17 @@ class _Judge:
         self._totals = {name: step.total for name, step in account.steps.items()}
         self._parts = account.parts
         self._total_s = self._parts.total_s
+        self._ready_s = 0.0 if account.machine is None else account.machine.ready_s(self._sum(self._steps).cpu_s)
         self._down = {node.name for node in account.nodes if node.down_s > 0}
 
     def causes(self, *, is_generator_limited: bool) -> list[Bottleneck]:
         """Return the main cause, and then those that would remain without it."""
         full = self._full_resource()
         main = self._main_cause(full, is_generator_limited=is_generator_limited)
-        found = [each for each in (self._failing(), self._drifting()) if each is not None]
+        main = self._doubt(main) or main
+        found = [] if (failing := self._failing()) is None else [failing]
+        if (drift := self._drifting()) is not None and self._doubt(drift) is None:
+            found.append(drift)
         if main.cause in ("gil", "processors"):  # Other programs make the times drift too.
             found = [each for each in found if each.cause != "drift"]
         # Quick failures also fill retries, and leave other nodes little to do.
@@ -327,9 +332,26 @@ class _Judge:
         total, share = self._totals[step], 1 - calm_s / busy_s
         is_filling = full is not None and step in full.steps and total.ran_s >= _DOMINATES * self._sum(full.steps).ran_s
         is_long = share * total.path_ran_s >= _LOST_TIME * self._total_s
-        # One that computes may share processors, which cannot be seen on other machines.
-        if not (is_filling or is_long) or _DOMINATES * calm_s * total.steps <= total.cpu_s <= _FULL * total.ran_s:
+        if not (is_filling or is_long):
             return None
+        takes = f"{self._name(step)} takes {duration(busy_s)}"
+        if calm is None:
+            return _unknown(
+                f"{takes}, but its first call took {duration(calm_s)}. Its calls may wait for each other, as behind a "
+                "lock. Add a level with 1 caller."
+            )
+        computes = _DOMINATES * calm_s * total.steps <= total.cpu_s <= _FULL * total.ran_s
+        if computes and (self._account.machine is None or not self._account.machine.waited_s):
+            return _unknown(
+                f"{takes}, but {duration(calm_s)} with {calm.level}. Its calls compute, and share a lock or too few "
+                "processors. More slots would not help."
+            )
+        # A call that waits for a pool has begun. One that waits for the loop has not.
+        if self._is_free(step) and total.queued_s >= max(_QUEUES * share * total.ran_s, _DISTANT_S * total.steps):
+            if len(on_loop := [name for name, each in self._steps.items() if not each.demands.takes_slot]) == 1:
+                return self._blocks(step, share)
+            names = listed(map(self._name, on_loop), 3)
+            return Bottleneck("loop", f"One of {names} blocks the event loop. {_AWAIT}", share=share)
         text = (
             f"The calls of {self._name(step)} wait for each other inside it: they take {duration(busy_s)}, but "
             f"{duration(calm_s)} with {calm.level}. Look for a lock, a pool or a service that they share. "
@@ -340,8 +362,8 @@ class _Judge:
     def _blocked_loop(self) -> Bottleneck | None:
         """Blame an async step that has a queue although nothing limits it, and whose calls do not overlap."""
         for name, step in self._steps.items():
-            demands, total = step.demands, self._totals[name]
-            if demands.takes_slot or demands.limit or demands.starts_per_s:
+            total = self._totals[name]
+            if not self._is_free(name):
                 continue
             # Nodes on threads share their loop.
             loops = len(
@@ -350,12 +372,17 @@ class _Judge:
             used = total.ran_s / self._account.elapsed_s / max(1, loops)
             has_queue = total.path_queued_s >= _AFTER_OUTAGE * self._total_s
             if has_queue and _SATURATED <= used <= _ONE_PROCESSOR[1] and total.ran_s >= _DISTANT_S * total.steps:
-                text = (
-                    f"{self._name(name)} blocks its event loop, so its calls run one by one. "
-                    "Await its slow calls, or define it without async."
-                )
-                return self._at("loop", text, name, used)
+                return self._blocks(name, used)
         return None
+
+    def _is_free(self, step: str) -> bool:
+        """Whether a step needs nothing but its event loop to start."""
+        demands = self._steps[step].demands
+        return not (demands.takes_slot or demands.limit or demands.starts_per_s)
+
+    def _blocks(self, step: str, share: float) -> Bottleneck:
+        text = f"{self._name(step)} blocks its event loop, so its calls wait for each other. {_AWAIT}"
+        return self._at("loop", text, step, share)
 
     # --- without a queue ---
 
@@ -367,7 +394,9 @@ class _Judge:
             # Only some items of a fan-out are on the path.
             times = Times.summed([self._steps[slow.step].nodes[node] for node in slow.nodes])
             lost_s = (times.path_ran_s + times.path_travel_s) * (1 - 1 / slow.factor)
-            if lost_s >= _LOST_TIME * total_s and self._account.outside_s < _DOMINATES * total_s:
+            ran_s = totals[slow.step].path_ran_s
+            of_s = ran_s if ran_s >= _DOMINATES * total_s else total_s  # Otherwise, its function would be blamed.
+            if lost_s >= _LOST_TIME * of_s and self._account.outside_s < _DOMINATES * total_s:
                 return self._slow(slow, lost_s / total_s)
         if parts.travel_s >= _DOMINATES * total_s:
             step = max(totals, key=lambda name: totals[name].path_travel_s)
@@ -417,6 +446,27 @@ class _Judge:
 
     # --- processors ---
 
+    def _doubt(self, found: Bottleneck) -> Bottleneck | None:
+        """Withdraw a cause whose evidence is a time that a busy machine may have stretched."""
+        machine, total = self._account.machine, self._sum(self._steps)
+        if machine is None or found.cause not in ("slots", "function", "lock", "loop", "drift", "link", "node"):
+            return None
+        is_stretched = _computes(total) and total.ran_s >= _STRETCHED * max(total.cpu_s, self._account.elapsed_s)
+        if is_stretched and (machine.gil_share or 0.0) >= _DOMINATES and found.cause != "loop" and not self._down:
+            return _unknown(
+                "the calls were held up, by the GIL, by other threads of this program, or because the machine has "
+                "stalled. Repeat the test on a quiet machine, or with --processes."
+            )
+        blamed_s = found.share * (self._total_s - self._parts.queued_s * (found.cause != "loop"))
+        if found.cause == "slots" or self._down or blamed_s < _DISTANT_S * self._account.requests:
+            return None
+        if self._ready_s >= _DOMINATES * blamed_s:
+            return _unknown(
+                "threads have waited for processors about as long as for anything else. Repeat the test on a quiet "
+                "machine."
+            )
+        return None
+
     def _machine(self) -> Bottleneck | None:
         total, machine, elapsed_s = self._sum(self._steps), self._account.machine, self._account.elapsed_s
         if not _computes(total):
@@ -432,13 +482,13 @@ class _Judge:
                 return self._at("processors", f"{text}, mostly with {self._name(step)}. {remedy}", step, used)
         if (found := self._gil()) is not None:
             return found
-        if machine is None or machine.waited_s < _READY[0] * total.ran_s:
+        if machine is None or self._ready_s < _READY[0] * total.ran_s:
             return None
         # The threads that pass requests and answers wait for processors too.
         is_brief = total.cpu_s < _BRIEF_S * self._account.requests or self._parts.ran_s < self._parts.travel_s
-        if is_brief or total.cpu_s + machine.waited_s < _READY[1] * total.ran_s:
+        if is_brief or total.cpu_s + self._ready_s < _READY[1] * total.ran_s:
             return None
-        share = min(1.0, machine.waited_s / total.ran_s)
+        share = min(1.0, self._ready_s / total.ran_s)
         text = f"The processors are full, partly with other programs: {self._name(step)} waits for one {share:.0%} of"
         return self._at("processors", f"{text} its time. {remedy}", step, 1.0)
 
@@ -457,11 +507,15 @@ class _Judge:
             if nodes is threads and machine is not None and machine.gil_share is not None:
                 # On a busy machine, the thread that has the GIL gets only a part of a processor.
                 used = machine.gil_share
-                is_held = used >= _GIL_HELD and machine.own_cpu_s + machine.waited_s >= _FULL * account.elapsed_s
+                is_held = used >= _GIL_HELD and machine.own_cpu_s + self._ready_s >= _FULL * account.elapsed_s
+                # Threads that wait for the GIL sleep. These were ready, so the probes have met a holder that was too.
+                is_held &= self._ready_s < max(_DOMINATES * total.ran_s, _FULL * total.ran_s - total.cpu_s)
                 is_crowded = self._total_s >= _STRETCHED * account.elapsed_s
                 is_cause = is_held and is_crowded and total.cpu_s >= _DOMINATES * machine.own_cpu_s
             else:
                 is_stretched = total.ran_s >= _STRETCHED * max(total.cpu_s, account.elapsed_s)
+                # Native code that gets only one processor from a busy machine looks the same.
+                is_stretched &= self._ready_s < _FULL * total.ran_s - total.cpu_s
                 is_cause = is_stretched and _ONE_PROCESSOR[0] <= used <= _ONE_PROCESSOR[1]
             if is_cause:
                 step = max(on_nodes, key=lambda name: on_nodes[name].cpu_s)
@@ -470,8 +524,14 @@ class _Judge:
                     f"Requests wait for the GIL: the calls of {self._name(step)} run on threads, which share one "
                     f"interpreter and so one processor. {remedy}."
                 )
+                if nodes is not threads or machine is None or machine.gil_share is None:
+                    text += " A lock around their work would look the same."
                 return self._at("gil", text, step, used)
         return None
+
+
+def _unknown(why: str) -> Bottleneck:
+    return Bottleneck("none", f"The test cannot tell the cause: {why}")
 
 
 def _computes(times: Times) -> bool:

@@ -103,6 +103,16 @@ def queued_s() -> float:
         return 0.0
 
 
+def processor_times_s() -> tuple[float, float]:
+    """Return for how long processors were wanted, and how much of that the host of a virtual machine has withheld."""
+    if sys.platform != "linux":
+        return 0.0, 0.0
+    import psutil
+
+    times = psutil.cpu_times()
+    return times.user + times.nice + times.system + times.steal, times.steal
+
+
 def usable_memory_bytes(root: Path = Path("/")) -> int | None:
     """Return how much memory the machine, the container and a hub allow. None if that is unknown.
 

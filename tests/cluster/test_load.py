@@ -3,10 +3,8 @@
 import asyncio
 import decimal
 import gc
-import hashlib
 import os
 import signal
-import sys
 import threading
 import time
 import tracemalloc
@@ -27,8 +25,7 @@ from mpreg_lab import (
 from mpreg_lab.cluster.sending.versions import FunctionVersions
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, UnknownNodeError
 from mpreg_lab.load import generator
-from mpreg_lab.load.machine import MachineGauge
-from mpreg_lab.system.machine import has_gil, usable_processors
+from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.testing import AsyncTestContext
 from mpreg_lab.testing.faults import Kill, Pause
 from mpreg_lab.view.cluster import cluster_load
@@ -152,68 +149,32 @@ def test_a_crash_is_marked(monkeypatch):
     assert "NodeLostError" in load.first_errors
 
 
-def crunch(count):
-    return sum(number * number for number in range(count))
+def crunch(seconds):
+    until_s = time.thread_time() + seconds
+    while time.thread_time() < until_s:
+        pass
 
 
-def digest(data):
-    return hashlib.sha256(data * 8_000_000).digest()  # Without the GIL.
+@pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
+def test_the_account_has_what_the_verdict_needs_of_the_machine(processes):
+    """tests/load/test_load_machine.py has the verdicts, and benchmarks/bottlenecks.py tries them in real time."""
 
+    async def blocks():
+        time.sleep(0.05)  # noqa: ASYNC251
 
-@pytest.mark.slow
-@pytest.mark.skipif(not has_gil() or usable_processors() < 2, reason="the processor is then the limit")
-def test_the_gil_is_named_only_for_python_on_threads():
-    with LocalCluster(2, slots=16) as cluster:
-        python = load_test(cluster, crunch, args=(300_000,), callers=4, seconds=2, warm_up=0)
-        native = load_test(cluster, digest, args=(b"x",), callers=4, seconds=1, warm_up=0)
-        waiting = load_test(cluster, time.sleep, args=(0.3,), callers=4, seconds=1, warm_up=0)
+    with LocalCluster(1, slots=4, processes=processes) as cluster:
+        cluster.register(blocks)
+        computing, blocking = (
+            load_test(cluster, work, args=args, callers=4, requests=8)._measured.busiest.account
+            for work, args in ((crunch, (0.05,)), ("blocks", ()))
+        )
 
-    assert (python.bottleneck.cause, python.bottleneck.function) == ("gil", "crunch")
-    assert "--processes" in python.finding
-    assert native.bottleneck.cause != "gil"
-    assert waiting.bottleneck.cause == "function"
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(not has_gil() or usable_processors() < 2, reason="the processor is then the limit")
-@pytest.mark.skipif(sys.platform != "linux", reason="the GIL is probed only on Linux")
-@pytest.mark.parametrize(("share", "is_named"), [(0.7, True), (0.6, False)])
-def test_the_gil_is_named_if_most_probes_wait_for_it(monkeypatch, share, is_named):
-    use_since = MachineGauge.use_since
-
-    def with_share(*args, **options):
-        use = use_since(*args, **options)
-        return type(use)(use.processors, use.own_cpu_s, use.waited_s, share)
-
-    monkeypatch.setattr(MachineGauge, "use_since", with_share)
-    with LocalCluster(2, slots=16) as cluster:
-        load = load_test(cluster, crunch, args=(300_000,), callers=4, seconds=2, warm_up=0)
-
-    assert (load.bottleneck.cause == "gil") == is_named
-
-
-@pytest.mark.slow
-def test_an_async_function_that_blocks_its_loop_is_named():
-    async def fetch():
-        time.sleep(0.1)  # noqa: ASYNC251
-
-    with LocalCluster(1, slots=8) as cluster:
-        cluster.register(fetch)
-        found = load_test(cluster, "fetch", callers=8, requests=24).bottleneck
-
-    assert (found.cause, found.function) == ("loop", "fetch"), found
-
-
-@pytest.mark.slow
-@pytest.mark.skipif(usable_processors() > 8, reason="it starts more processes than there are processors")
-def test_full_processors_are_named_although_the_slots_are_full_too():
-    nodes = usable_processors() + 1
-    with LocalCluster(nodes, slots=1, processes=True) as cluster:
-        computing = load_test(cluster, crunch, args=(1_000_000,), callers=2 * nodes, seconds=2)
-        waiting = load_test(cluster, time.sleep, args=(0.3,), callers=2 * nodes, seconds=1.5, warm_up=0)
-
-    assert (computing.bottleneck.cause, computing.bottleneck.function) == ("processors", "crunch")
-    assert waiting.bottleneck.cause == "slots"
+    assert computing.steps["crunch"].total.cpu_s >= 8 * 0.045
+    assert computing.machine.processors == usable_processors()
+    assert 0 <= computing.machine.stolen_share <= 1
+    assert [node.shares_process for node in computing.nodes] == [not processes]
+    assert not blocking.steps["blocks"].demands.takes_slot
+    assert blocking.parts.ran_s >= 8 * 0.045
 
 
 @pytest.mark.slow

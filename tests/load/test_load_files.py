@@ -42,9 +42,14 @@ def test_a_file_of_format_1_opens():
 
 
 def test_the_fields_of_the_file_have_not_changed_without_its_number():
-    assert (
-        json.loads(LoadResult.from_json(FORMAT_1).to_json())["test"]["levels"] == json.loads(FORMAT_1)["test"]["levels"]
-    )
+    def without_new_fields(new, old):
+        if isinstance(old, dict):
+            return {key: without_new_fields(new[key], old[key]) for key in old}
+        return list(map(without_new_fields, new, old, strict=True)) if isinstance(old, list) else new
+
+    old, new = (json.loads(text)["test"]["levels"] for text in (FORMAT_1, LoadResult.from_json(FORMAT_1).to_json()))
+
+    assert without_new_fields(new, old) == old
 
 
 def test_a_pickle_of_1_4_0_opens_and_is_a_baseline():

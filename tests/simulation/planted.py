@@ -98,7 +98,9 @@ def drawn(seed: int) -> Service:
     load["seconds"] = _REQUESTS / capacity
     if chance.random() < 0.5:
         # By Little's law, so many callers just fill the planted stage.
-        filling = capacity * (sum(each.seconds for each in stages) - seconds) + stage.options.get("limit", nodes * slots)
+        filling = capacity * (sum(each.seconds for each in stages) - seconds) + stage.options.get(
+            "limit", nodes * slots
+        )
         load = {"callers": round(2.5 * filling) if is_queued else nodes * slots, "seconds": load["seconds"]}
     return Service(seed, kind, planted, tuple(stages), slots, chance.choice((0.0, 0.2, 0.5)), load)
 

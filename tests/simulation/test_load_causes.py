@@ -9,10 +9,10 @@ def mean_latency_s(load):
     return load.requests()["latency_s"].mean()
 
 
-@pytest.mark.timeout(1200)  # It takes two minutes on an idle machine.
+@pytest.mark.timeout(1200)  # The weekly one takes four minutes on an idle machine.
 @pytest.mark.parametrize(
     ("count", "relieves"),
-    [pytest.param(200, 24, marks=pytest.mark.slow), pytest.param(200, 200, marks=pytest.mark.weekly)],
+    [pytest.param(32, 8, marks=pytest.mark.slow), pytest.param(200, 200, marks=pytest.mark.weekly)],
 )
 def test_the_verdict_names_the_planted_cause_and_relieving_it_helps(count, relieves):
     unnamed, wrong, unhelped = {}, {}, {}

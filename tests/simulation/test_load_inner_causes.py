@@ -8,8 +8,8 @@ import pytest
 from mpreg_lab import Ref, Step, Workflow, current_step, load_test, runtime
 
 from .planted import pool_of, varying
+from .test_load import failure_of, load_of, serve, simulated
 from .test_load import links_take_no_time as links_take_no_time
-from .test_load import load_of, serve, simulated
 from .test_load_verdicts import step
 
 THREE = {"a": [], "b": [], "c": []}
@@ -50,6 +50,52 @@ def test_slots_stay_slots_with_several_levels(spread):
 
 def test_one_level_says_that_it_cannot_show_a_lock():
     assert "A lock inside it would look the same" in load_of(callers=8, seconds=1).finding
+
+
+@pytest.mark.parametrize(
+    ("slots", "load"), [(2, {"callers": 8}), (16, {"callers": 8}), (2, {"callers": (8, 16)}), (16, {"rate": 30})]
+)
+def test_a_lock_without_a_calm_level_gets_no_other_name(slots, load):
+    seconds = pool_of(1, 0.05, 0.3)
+
+    found = load_of(lambda: runtime.sleep(seconds()), slots=slots, seconds=3, **load).bottleneck
+
+    assert (found.cause, "Add a level with 1 caller" in found.text) == ("none", True), found
+
+
+def test_uneven_calls_at_one_level_are_no_sign_of_a_lock():
+    found = load_of(slots=2, kwargs=lambda _: {"seconds": varying(0.05, 0.9)}, callers=12, seconds=3).bottleneck
+
+    assert found.cause == "slots"
+
+
+def test_the_node_that_gets_the_successful_retry_does_not_make_the_others_failing():
+    def third_time():
+        serve(fails=current_step().attempt < 3)
+
+    def scenario(cluster):
+        cluster.register(third_time)
+        return load_test(cluster, Workflow([Step("y", "third_time", retries=2)]), callers=1, requests=40)
+
+    assert simulated(scenario, THREE).bottleneck.cause == "retries"
+
+
+def test_a_pool_of_slow_calls_has_no_capacity_above_its_own():
+    seconds = pool_of(2, 1.0)
+
+    assert 1.85 <= load_of(lambda: runtime.sleep(seconds()), slots=4, rate="auto").capacity <= 2.04
+
+
+@pytest.mark.parametrize(
+    ("seconds", "limit", "said"), [(0.2, "p99<300ms", "No rate is kept"), (4, "p99<60s", "too few requests to tell")]
+)
+def test_a_capacity_needs_enough_requests_for_its_limits(seconds, limit, said):
+    def every_fortieth(number):
+        return {"seconds": 0.9 if number % 40 == 39 else seconds}
+
+    error = failure_of(kwargs=every_fortieth, rate="auto", seconds=1, expect=limit)
+
+    assert (error.load.capacity, said in error.load.finding) == (None, True), error.load.finding
 
 
 @pytest.mark.parametrize("options", [{}, {"retries": 3}, {"on_error": None}])

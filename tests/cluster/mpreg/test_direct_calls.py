@@ -136,7 +136,9 @@ def test_a_load_test_counts_the_wait_for_a_slot(theirs, connected, held):
 
     load = load_test(cluster, "nap", args=(0.05,), callers=4 * SLOTS, requests=20 * SLOTS)
 
-    assert load.bottleneck.cause == "slots"
+    account = load._measured.busiest.account
+    assert account.steps["nap"].demands.takes_slot
+    assert account.parts.queued_s >= 0.05 * SLOTS
 
 
 async def test_a_call_avoids_the_server_of_a_run_and_takes_the_first_free_slot(theirs, connected, held):
