@@ -48,8 +48,11 @@ def slow_nodes(name: str, step: StepAccount, down: Collection[str]) -> SlowNodes
     fast_s, fast_variance = median(map(_mean_s, fast)), variance_of_mean(Times.summed(fast))
 
     def is_slow(node: str, own: Times) -> bool:
-        is_clear = _mean_s(own) - fast_s >= STANDARD_ERRORS * math.sqrt(variance_of_mean(own) + fast_variance)
-        return _mean_s(own) >= _SLOW * fast_s and (node in down or (node in known and is_clear))
+        variance = variance_of_mean(own)
+        if node not in known:  # A very slow node ends few steps, which can be alike by chance.
+            variance = max(variance, fast_variance * sum(each.done for each in fast) / own.done)
+        is_clear = _mean_s(own) - fast_s >= STANDARD_ERRORS * math.sqrt(variance + fast_variance)
+        return _mean_s(own) >= _SLOW * fast_s and (node in down or (own.done >= _LEAST_STEPS - 1 and is_clear))
 
     if not (slow := [node for node, own in nodes.items() if is_slow(node, own)]):
         return None
