@@ -235,6 +235,10 @@ class _Waiters:
 
     def end(self, ended: asyncio.Future[None]) -> None:
         """Let a task continue. Can be called on any thread."""
+        if asyncio._get_running_loop() is self._loop:
+            if not ended.done():
+                ended.set_result(None)
+            return
         self._ended.append(ended)
         if self._woken:
             return

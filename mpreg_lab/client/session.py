@@ -419,6 +419,7 @@ class Session:
             self._post_ready_calls()
         if len(self._sent) == 1:  # No other call is in progress, so waiting would only add to its latency.
             peer.post(StartCalls((call,)))
+            peer.connection.flush()
             return
         if not self._ready:
             self._ready_for = peer
@@ -429,6 +430,7 @@ class Session:
         if self._ready and self._ready_for is not None:
             calls, self._ready = self._ready, []
             self._ready_for.post(StartCalls(tuple(calls)))
+            self._ready_for.connection.flush()  # The node can begin while further calls are prepared.
         self._ready_for = None
 
     def _on_answers(self, peer: Peer, message: CallsAnswered) -> None:

@@ -92,6 +92,9 @@ class Connection(ABC):
     def pending_bytes(self) -> int:
         """The number of bytes that have been sent but have not left this process."""
 
+    def flush(self) -> None:  # noqa: B027  # most connections collect no frames
+        """Write the frames now that would otherwise be collected until the next turn of the loop."""
+
     async def drained(self) -> None:
         """Wait until most data has left this process or the connection has ended. Always yields to the event loop."""
         await asyncio.sleep(0)

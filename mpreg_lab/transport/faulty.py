@@ -212,6 +212,9 @@ class FaultyConnection(Connection):
     def pending_bytes(self) -> int:
         return self._inner.pending_bytes
 
+    def flush(self) -> None:
+        self._inner.flush()
+
     async def drained(self) -> None:
         await self._inner.drained()
 

@@ -108,15 +108,15 @@ class WebSocketConnection(Connection):
                 f"{len(frame)} bytes exceed the limit for a message to {self.peer_name}: {self.max_frame_bytes}"
             )
         if not self._unsent:
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self.flush)
         self._unsent.append(frame)
         self._unsent_bytes += len(frame)
 
-    def _flush(self) -> None:
+    def flush(self) -> None:
         # The protocol object is the public API for sending without waiting. send() would switch tasks for each frame.
         frames, self._unsent, self._unsent_bytes = self._unsent, [], 0
         protocol, transport = self._websocket.protocol, self._websocket.transport
-        if protocol.state.name != "OPEN":
+        if not frames or protocol.state.name != "OPEN":
             return
         for frame in frames:
             if isinstance(frame, str):
@@ -167,14 +167,14 @@ class WebSocketConnection(Connection):
         return getattr(self._websocket, "read_bytes", 0)
 
     async def drained(self) -> None:
-        self._flush()
+        self.flush()
         # Yield, because a socket that accepts everything immediately would block all other tasks.
         await asyncio.sleep(0)
         with contextlib.suppress(OSError):  # The reader raises the error.
             await self._websocket.drain()
 
     async def close(self) -> None:
-        self._flush()
+        self.flush()
         try:
             async with asyncio.timeout(2 * _CLOSE_TIMEOUT_S):
                 await self._websocket.close()

@@ -227,6 +227,7 @@ class SentCalls:
         for peer, answers in small.items():
             for batch in batched(answers, MOST_TOGETHER, strict=False):
                 peer.post(CallsAnswered(tuple([each.answer for each in batch]), batch[-1].nodes))
+            peer.connection.flush()
 
     def make_runs(self, calls: Iterable[RunId]) -> None:
         """Let runs continue these calls. Other ids are ignored."""
