@@ -22,7 +22,7 @@ from mpreg_lab.client.sent_call import SentCall
 from mpreg_lab.engine.expiry import expiries_s
 from mpreg_lab.errors import InvalidLoadError, MpregError, RoutingError, WorkflowError
 from mpreg_lab.node.functions import is_async
-from mpreg_lab.protocol.messages import CallFailed, CallReturned
+from mpreg_lab.protocol.messages import CallFailed, CallReturned, FunctionInfo
 from mpreg_lab.transport.single_call import SingleCall
 from mpreg_lab.types import FunctionName
 from mpreg_lab.workflow.growth import sketch
@@ -117,12 +117,12 @@ class Sender(NamedTuple):
     """What all requests of a test are sent with.
 
     Attributes:
-        without_slot: The async functions of the cluster that this program does not have.
+        functions: Those of the cluster, if another program has started it.
     """
 
     submitter: Starter
     context: Captured
-    without_slot: frozenset[str]
+    functions: Mapping[str, FunctionInfo]
 
     async def send_functions(self, task: Task) -> None:
         """Give the nodes the functions of a task, without calling them."""
@@ -355,6 +355,9 @@ class Request:
                 add_success(times, ran_s, 0.0)
 
     def _demands(self, name: str, function: str, resources: Iterable[str]) -> Demands:
+        info = self._sender.functions.get(function)
+        if (registered := self._sender.submitter.placements.places.get(function, info)) is not None:
+            resources = {*resources, *registered.resources}
         task = self._task
         steps = (task,) if isinstance(task, Step) else sketch(task).steps
         step = next((each for each in steps if line_of(each.name) == line_of(name)), None)
@@ -362,7 +365,7 @@ class Request:
             return Demands(tuple(sorted(resources)))
         is_sent = step.function == SENT_FUNCTION and bool(step.args)
         called = step.args[0] if is_sent else self._sender.submitter.latest(FunctionName(function))
-        takes_slot = function not in self._sender.without_slot if called is None else not is_async(called)
+        takes_slot = (info is None or info.takes_slot) if called is None else not is_async(called)
         demands = Demands(tuple(sorted(resources)), step.node or "", takes_slot)
         if (throttle := throttle_of(step)) is None:
             return demands

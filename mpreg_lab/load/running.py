@@ -22,6 +22,7 @@ from mpreg_lab.cluster.connected import ConnectedCluster
 from mpreg_lab.cluster.faults import Action
 from mpreg_lab.engine.program import program
 from mpreg_lab.errors import InvalidLoadError, LoadTestError, SavedRunError
+from mpreg_lab.protocol.messages import FunctionInfo
 from mpreg_lab.support.files import AnyPath
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import SENT_FUNCTION
@@ -208,7 +209,7 @@ def prepare(
         script = _script(cluster, faults)
         if script and plan.searches:
             raise InvalidLoadError("a search needs the same cluster for each probe. Give a rate, or no faults")
-        sender = Sender(cluster.submitter, context or Captured(), _without_slot(cluster))
+        sender = Sender(cluster.submitter, context or Captured(), _functions_of(cluster))
         test = LoadTest(cluster, sender, str(name or own_name), task_for, plan, script, closing := ExitStack())
         closing.enter_context(cleanup.pop_all())
     return test
@@ -275,12 +276,12 @@ def _has_tried_all(measured: Measurement) -> bool:
     return sum(each.is_complete for each in measured.levels) == len(measured.plan.levels)
 
 
-def _without_slot(cluster: BaseCluster | Client) -> frozenset[str]:
-    """Return the async functions of a cluster that another program has started."""
+def _functions_of(cluster: BaseCluster | Client) -> dict[str, FunctionInfo]:
+    """Return the functions of a cluster that another program has started."""
     if cluster.submitter.aio._functions is not None and not isinstance(cluster, ConnectedCluster):
-        return frozenset()
+        return {}
     members = cluster.submitter.members()
-    return frozenset([info.name for member in members for info in member.functions if not info.takes_slot])
+    return {info.name: info for member in members for info in member.functions}
 
 
 def _client_for(target: Any) -> Client:

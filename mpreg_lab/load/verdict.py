@@ -26,6 +26,7 @@ from .trends import Trends, trends_of
 
 Cause = Literal[
     "slots",
+    "amount",
     "limit",
     "rate",
     "retries",
@@ -73,14 +74,14 @@ class Bottleneck(msgspec.Struct, frozen=True):
     """What holds up the requests of a load test.
 
     Attributes:
-        cause: "slots", "limit", "rate", "retries", "link", "node", "lock", "loop", "drift", "gil", "processors",
-            "function" or "generator". It is "none" if no cause dominates, or the test cannot tell.
+        cause: "slots", "amount", "limit", "rate", "retries", "link", "node", "lock", "loop", "drift", "gil",
+            "processors", "function" or "generator". It is "none" if no cause dominates, or the test cannot tell.
         text: The evidence and the remedy, in a sentence or two.
         step: The variable of the step in the cell, or its name in the workflow. None: the cause has no step.
         function: The function of that step.
         nodes: Where that step runs. For "node", and for the link to one node, only the nodes that are to blame.
-        share: For slots, a limit, a rate, the GIL and processors, how much of them was used. Otherwise, how much of
-            the callers' time or of the capacity the cause has taken. From 0 to 1.
+        share: For slots, an amount, a limit, a rate, the GIL and processors, how much of them was used. Otherwise, how
+            much of the callers' time or of the capacity the cause has taken. From 0 to 1.
         callers: The number of callers in the level that it is about. None: that has a rate.
         rate: The rate of that level. None: it has callers.
         others: Further causes that would remain without this one. `text` names them too.
@@ -146,7 +147,7 @@ class _Judge:
         # Quick failures also fill retries, and leave other nodes little to do.
         if not found or main.cause not in ("function", "retries", "generator", "none"):
             found.append(main)
-        if full is not None and main.cause in ("slots", "limit", "rate", "lock"):
+        if full is not None and main.cause in ("slots", "amount", "limit", "rate", "lock"):
             found += self._just_as_full(full)
         return found
 
@@ -203,11 +204,12 @@ class _Judge:
             if is_full and set(each.steps).isdisjoint(full.steps) and not shares_slots:
                 step = max(each.steps, key=lambda name: self._totals[name].held_s)
                 demands = self._steps[step].demands
-                what = {"slots": "slots", "limit": demands.limit_text, "rate": demands.rate_text}[each.kind]
+                what = {"slots": "slots", "limit": demands.limit_text, "rate": demands.rate_text}.get(each.kind)
+                what = what or line(each.name, 60)
                 yield self._at(each.kind, f"{self._name(step)} is just as short of its {what}.", step, each.busy)
 
     def _lacks_node(self, resource: Resource) -> bool:
-        return resource.kind == "slots" and any(node.down_s for node in resource.nodes)
+        return resource.kind in ("slots", "amount") and any(node.down_s for node in resource.nodes)
 
     def _least_queue(self, resource: Resource) -> float:
         return _AFTER_OUTAGE if self._lacks_node(resource) else _DOMINATES
@@ -246,7 +248,12 @@ class _Judge:
 
     def _too_small(self, resource: Resource, step: str) -> Bottleneck:
         demands = self._steps[step].demands
-        if resource.kind != "slots":
+        if resource.kind == "amount":
+            text = (
+                f"Requests wait for the resource {line(resource.name, 60)} of {self._place(step)}, which is "
+                f"{resource.busy:.0%} in use. Offer more of it, or let each call hold less: more slots would not help."
+            )
+        elif resource.kind != "slots":
             option = demands.limit_text if resource.kind == "limit" else demands.rate_text
             text = f"Requests wait for the {option} of {self._name(step)}. Raise it: more nodes would not help."
             if resource.kind == "limit" and demands.is_limit_per_node:

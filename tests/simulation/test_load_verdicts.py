@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from mpreg_lab import Ref, RoutingError, RunStatus, Step, Workflow, load_test, parse_workflow, runtime
+from mpreg_lab import Client, Ref, RoutingError, RunStatus, Step, Workflow, load_test, parse_workflow, runtime
 from mpreg_lab.client.session import Session
 from mpreg_lab.notebook.display.load_display import state_of
 from mpreg_lab.testing.faults import Delay, Kill, Restart
@@ -48,6 +48,28 @@ def test_the_parts_of_the_account_add_up_to_the_latency_of_all_requests():
 
     assert set(load.errors) == {"ConnectionError", "timeout"}
     assert load._measured.levels[0].account.parts.total_s == about(load.requests()["latency_s"].sum())
+
+
+@pytest.mark.parametrize(("gpu", "slots", "cause"), [(0.75, 16, "amount"), (0.1, 2, "slots")])
+def test_an_exhausted_amount_is_blamed_and_one_with_room_is_not(gpu, slots, cause):
+    work = Workflow([step("row", 0.01), step("label", 0.1, "row", resources={"gpu": gpu})])
+
+    found = load_of(work, {"a": [], "b": {"gpu": 2}}, slots=slots, callers=16, seconds=2).bottleneck
+
+    assert (found.cause, found.step, found.share) == (cause, "label", about(1))
+    assert ("the resource gpu of serve (label) on b" in found.text) == (cause == "amount")
+
+
+@pytest.mark.parametrize("over_socket", [False, True])
+def test_the_amount_of_a_registered_function_is_blamed(over_socket):
+    def scenario(cluster):
+        cluster.register(serve, resources={"gpu": 0.5})
+        with Client(cluster.url, token="t") as client:
+            return load_test(client if over_socket else cluster, "serve", callers=8, seconds=2)
+
+    found = simulated(scenario, {"a": {"gpu": 1}}, slots=16, transport="ws").bottleneck
+
+    assert (found.cause, found.share) == ("amount", about(1))
 
 
 def test_a_limit_is_blamed_and_not_its_longer_neighbour():

@@ -18,6 +18,7 @@ from collections.abc import Collection, Iterable, Mapping
 from decimal import Decimal
 from functools import lru_cache
 from numbers import Real
+from typing import Any
 
 from mpreg_lab.types import Resource
 
@@ -53,7 +54,7 @@ def joined(name: str, units: int) -> Resource:
     return Resource(f"{name}:{amount_text(units)}" if units else name)
 
 
-def from_mapping(amounts: Mapping[object, object]) -> list[object]:
+def from_mapping(amounts: Mapping[Any, object]) -> list[object]:
     """Convert `{"gpu": 0.5, "ssd": None}` to resources. Keys that are no names stay, for the caller to refuse.
 
     Raises:
