@@ -11,6 +11,7 @@ from mpreg_lab.client.sync import Client
 from mpreg_lab.errors import ClusterSpecError
 from mpreg_lab.protocol.mpreg import RPCCommand
 from mpreg_lab.workflow.model import Step, Workflow
+from mpreg_lab.workflow.steps.resources import GivenResources
 
 from .servers import Server, check_asyncio
 
@@ -64,7 +65,7 @@ class ServerClient:
 
     @hide_internal_frames_async
     async def call(
-        self, fun: str, /, *args: Any, locs: Iterable[str] | None = None, timeout: float | None = None, **kwargs: Any
+        self, fun: str, /, *args: Any, locs: GivenResources | None = None, timeout: float | None = None, **kwargs: Any
     ) -> Any:
         """Call one function on a suitable server and return its result. Strings in the arguments are not references.
 

@@ -38,6 +38,15 @@ MIXED = (
 )
 
 
+def test_an_mpreg_server_has_only_labels():
+    made = router(member("ws://one", "gpu shard:1", "train"), member("ws://two", "shard:2", "train"))
+    half = Step("s", "train", resources={"gpu": 0.5})
+
+    assert made.capable(Step("s", "train", resources="shard:1")) == made.capable(half) == ("ws://one",)
+    assert not made.needs_of(half)
+    assert "MPREG servers have only labels" in made.uncounted(half)
+
+
 # --- nodes that can run a step --- ---
 
 

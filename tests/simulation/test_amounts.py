@@ -350,5 +350,8 @@ def test_a_node_that_offers_only_the_label_runs_the_steps_and_a_warning_says_tha
                 cluster.run(Workflow([step(f"s{n}", gpu="1") for n in range(3)]))
 
             assert (len(caught), meter.most) == (1, {("a", "gpu"): 3})
+            cluster.register(work, name="predict", resources={"gpu": 1})
+            with pytest.warns(RuntimeWarning, match="not counted"):
+                cluster.run(Workflow([Step("s", "predict", ({}, 0.0))]))
 
     simulate(scenario)

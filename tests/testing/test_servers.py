@@ -128,6 +128,25 @@ async def test_a_server_that_is_cancelled_while_it_opens_leaves_nothing():
     gc.collect()
 
 
+async def test_calls_hold_the_amounts_of_a_server(server_factory, client_factory):
+    server = server_factory(resources={"gpu": 1})
+    running = []
+
+    async def count() -> int:
+        running.append(None)
+        await asyncio.sleep(0)
+        seen = len(running)
+        running.pop()
+        return seen
+
+    server.register_command("count", count, {"gpu": 0.75})
+    client = await client_factory(server)
+
+    assert await asyncio.gather(*[client.call("count") for _ in range(8)]) == [1] * 8
+    with pytest.raises(FunctionError, match=r"gpu:2.*only offers.*gpu:1"):
+        server.register_command("large", count, {"gpu": 2})
+
+
 async def test_it_can_be_started_again():
     server = Server(ServerSettings(port=free_port()))
     for _ in range(3):

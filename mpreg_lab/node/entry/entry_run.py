@@ -528,8 +528,13 @@ class EntryRun:
         self._calls.execute(todo, self._driver.now_s)
         if self._router.has_standalone and len(self._rows) > 1:
             self._check_versions(todo)
+        router = self._router
         for item in todo:
-            if type(item) is Execute and item.step.resources and (text := self._router.uncounted(item.step)):
+            if (
+                type(item) is Execute
+                and (item.step.resources or router.has_placed)
+                and (text := router.uncounted(item.step))
+            ):
                 self.warn(text)
 
     def _check_versions(self, todo: list[Execute | Abort]) -> None:
