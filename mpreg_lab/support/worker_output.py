@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import redirect_stderr, redirect_stdout
 from typing import Any, NamedTuple, TextIO
 
-from mpreg_lab.system import interrupts
+from .worker_interrupts import shield_worker
 
 Output = list[tuple[str, bool]]
 """Texts, each with whether it was written to standard error."""
@@ -29,7 +29,7 @@ class WithOutput(NamedTuple):
 
 def call_with_output(prepare: Callable[[], None] | None, task: Callable[[], Any]) -> WithOutput:
     """Call a task. If it raises, `take_output_of` finds its output in the exception."""
-    interrupts.survive_and_unblock()
+    shield_worker()
     if prepare is not None:
         prepare()
     _written.clear()

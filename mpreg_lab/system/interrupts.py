@@ -18,12 +18,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 if sys.platform == "win32":
-    SURVIVE = SURVIVE_START = "import signal"
+    SURVIVE_START = "import signal"
 else:
-    SURVIVE = "import signal; signal.signal(signal.SIGINT, lambda *_: None); signal.siginterrupt(signal.SIGINT, False)"
-    """`survive` as source code, for a Python that has not imported this package."""
-    SURVIVE_START = f"{SURVIVE}; signal.signal(signal.SIGURG, signal.default_int_handler)"
-    """The same, and `children.interrupt_start` works until `end_start`. That signal ends no other process."""
+    SURVIVE_START = (
+        "import signal; signal.signal(signal.SIGINT, lambda *_: None); signal.siginterrupt(signal.SIGINT, False); "
+        "signal.signal(signal.SIGURG, signal.default_int_handler)"
+    )
+    """`survive` as source code. `children.interrupt_start` works until `end_start`, and ends no other process."""
 
 RETURN_CODES = () if sys.platform == "win32" else (-signal.SIGINT, 128 + signal.SIGINT)
 """Those of a program that the signal has ended, and of a shell that reports it."""
@@ -92,7 +93,7 @@ def end_start() -> None:
 
 @contextmanager
 def blocked() -> Iterator[None]:
-    """Let the processes that this thread starts in this context defer SIGINT until they call `survive_and_unblock`."""
+    """Let the processes that this thread starts in this context begin with SIGINT blocked, in all their threads."""
     if sys.platform == "win32":
         yield
     else:
@@ -112,7 +113,7 @@ def start_resource_tracker() -> None:
 
 
 def survive_and_unblock() -> None:
-    """Like `survive`, in a process that was started within `blocked`. Its own programs would inherit the block."""
+    """Like `survive`, in a process that has inherited the block. Its own programs would inherit it too."""
     if sys.platform != "win32":
         survive()
         signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])

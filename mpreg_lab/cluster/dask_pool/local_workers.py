@@ -18,9 +18,10 @@ from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND, abandon, late_start
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.support.patches import Patch, Patches
+from mpreg_lab.support.worker_interrupts import PRELOAD
+from mpreg_lab.system import interrupts
 from mpreg_lab.system import processes as system
 from mpreg_lab.system.bare_children import without_debugger
-from mpreg_lab.system.interrupts import SURVIVE
 from mpreg_lab.system.machine import allow_open_files
 from mpreg_lab.view.cluster_status import Life
 
@@ -176,7 +177,7 @@ class _Nanny(LocalNanny):
     def __init__(self, *args: Any, limit_s: float, **options: Any) -> None:
         super().__init__(*args, **options)
         self._limit_s = limit_s
-        self.preload = [*([self.preload] if isinstance(self.preload, str) else self.preload), SURVIVE]
+        self.preload = [*([self.preload] if isinstance(self.preload, str) else self.preload), PRELOAD]
         if self.preload_argv and not isinstance(self.preload_argv[0], str):  # Each script has its own arguments.
             self.preload_argv = [*self.preload_argv, []]
 
@@ -196,16 +197,18 @@ class _Nanny(LocalNanny):
         raise late_start(str(self.name), self._limit_s)
 
 
-def _call_without_debugger(function: Callable[..., None], *args: Any) -> None:
+def _start_processes(watch: Callable[..., None], *args: Any) -> None:
     with without_debugger():
-        function(*args)
+        interrupts.start_resource_tracker()
+        with interrupts.blocked():
+            watch(*args)
 
 
 def _patch_starting_thread(module: Any) -> list[Patch]:
     """Dask starts each process on a thread that does nothing else."""
 
     def wrap(watch: Callable[..., None]) -> object:
-        return staticmethod(partial(_call_without_debugger, watch))
+        return staticmethod(partial(_start_processes, watch))
 
     return [Patch(module.AsyncProcess, "_watch_message_queue", wrap)]
 

@@ -22,7 +22,7 @@ def wait_at(folder, name):
 
 def in_workers(folder):
     import joblib
-    return joblib.Parallel(3)(joblib.delayed(wait_at)(folder, name) for name in "ab")
+    return joblib.Parallel(3)(joblib.delayed(stops_on_signal)(folder, name) for name in "ab")
 
 def in_query(folder):
     import polars as pl
@@ -36,16 +36,21 @@ def counted_lines(folder, name):
     script = f"trap 'exit 0' INT; echo 1; touch {name}.began; until test -e open; do sleep 0.05; done; echo 2"
     return len(os.popen(f"cd {folder}; {script}").read().split())
 
-def stops_on_signal(folder):
+def stops_on_signal(folder, name="native"):
     import ctypes
     # Like the handlers of native libraries, which Python does not know. It would end the process.
     ctypes.CDLL(None).signal(signal.SIGINT, ctypes.c_void_p(0))
-    return wait_at(folder, "native")
+    return wait_at(folder, name)
 
 def interrupted_program():
     with subprocess.Popen(["sleep", "60"]) as program:
         program.send_signal(signal.SIGINT)
     return program.returncode
+
+def in_worker(folder):
+    import distributed
+    distributed.get_worker()
+    return stops_on_signal(folder), interrupted_program()
 
 def interrupted_programs():
     import joblib
@@ -138,12 +143,13 @@ def test_local_workers_of_dask_survive(tmp_path):
         editor.run(SETUP)
         editor.run("from mpreg_lab import DaskCluster\ncluster = DaskCluster(1, processes=True)")
         editor.run(f"future = cluster.submit(wait_at, {str(tmp_path)!r}, 'a')")
-        until((tmp_path / "a.began").exists)
+        editor.run(f"native = cluster.submit(in_worker, {str(tmp_path)!r})")
+        until(lambda: all((tmp_path / f"{name}.began").exists() for name in ("a", "native")))
         before = editor.descendants()
 
         interrupt_a_cell(editor, tmp_path)
         (tmp_path / "open").touch()
 
-        assert editor.run("print(future.result())") == "a\n"
+        assert editor.run("print(future.result(), native.result())").endswith("a ('native', -2)\n")
         assert set(before) <= set(editor.descendants())
         editor.run("cluster.stop()")
