@@ -51,7 +51,7 @@ from .changed_inputs import ask_cache
 from .executions import Execution, upstream
 from .lineage import Lineage
 from .pending_names import PendingNames, RemoteValue
-from .remote_names import RemoteNames, earlier_results, names_left_remote
+from .remote_names import RemoteNames, earlier_results, large_remote_results, names_left_remote
 from .used_names import ANY, used_by_functions
 
 _VARIABLE = "_mpreg_cell_names"
@@ -247,6 +247,8 @@ class CellNames:
         self._add(cell, run)
         if cell.resumption is not None:
             cell.resumption.doubts_of_values = self._doubts_of_values
+            if cell.far_cluster is not None:
+                cell.resumption.large_remote = partial(large_remote_results, cell.far_cluster)
 
     def add_values(self, cell: BuiltCell, run: Run | None) -> None:
         """Note that lines have run in the notebook, given the run of the other lines of their cell."""
@@ -580,7 +582,7 @@ class CellNames:
         cell.newer -= replaced
         for name in replaced & remote.keys():
             fetch = partial(self._fetch, source, remote[name])
-            self.pending.remote[name] = RemoteValue(run, outcome.results[name][0].step, len(remote[name]) > 1, fetch)
+            self.pending.remote[name] = RemoteValue(run, outcome.results[name][-1].step, len(remote[name]) > 1, fetch)
         for name in {name for use in outcome.uses.statements for name in use.with_callbacks} & replaced & values.keys():
             if self._variables.get(name) is values[name]:
                 self._variables[name] = with_notebook_functions(values[name], self._variables)
@@ -606,6 +608,8 @@ class CellNames:
         causes: list[str] = []
         observed = observed_in(run, source.cell.outcome, self._variables)
         values, _, messages, apart = self._final_values(source, observed, group, causes)
+        if stale := [each.text for each in apart if each.misses_change]:
+            raise MagicError(stale[0])
         messages += [each.text for each in apart]
         names = [name for name in group if name in remote and remote[name].run is run]
         if lost := [name for name in names if name not in values]:

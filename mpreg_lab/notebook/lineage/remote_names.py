@@ -6,8 +6,10 @@ passes the variable to steps, these get a reference. Otherwise, the result is fe
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+import weakref
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
+from itertools import accumulate
 from typing import Any
 
 from mpreg_lab.cells.workflows.notation import Draft
@@ -23,7 +25,7 @@ from mpreg_lab.workflow.plan import EARLIER_RESULT
 from mpreg_lab.workflow.steps.names import line_of
 
 _LARGE_BYTES = 250_000
-"""A smaller result becomes a variable at once. It crosses a link of 100 Mbit/s in 20 ms."""
+"""The smallest results become variables at once, up to this sum. It crosses a link of 100 Mbit/s in 20 ms."""
 _SAMPLE = 8
 """So many items stand for a fan-out whose size is unknown."""
 
@@ -35,10 +37,13 @@ def names_left_remote(cluster: BaseCluster, run: Run, outcome: Outcome, observed
     """
     if run.workflow.keep != "all":
         return []
-    large = {name for name, places in outcome.results.items() if len(places) == 1 and not places[0].path}
-    large -= {name for use in outcome.uses.statements for name in use.with_callbacks}
-    sizes = _remote_bytes(cluster, run, {outcome.results[name][0].step for name in large})
-    large = {name for name in large if sizes.get(outcome.results[name][0].step, 0) >= _LARGE_BYTES}
+    with_callbacks = {name for use in outcome.uses.statements for name in use.with_callbacks}
+    steps = {name: places[-1].step for name, places in outcome.results.items() if places and not places[-1].path}
+    sizes = _remote_bytes(cluster, run, {step for name, step in steps.items() if name not in with_callbacks})
+    by_size = sorted(sizes, key=lambda step: (sizes[step], step))
+    sums = accumulate(map(sizes.__getitem__, by_size))
+    staying = {step for step, sum_bytes in zip(by_size, sums, strict=True) if sum_bytes >= _LARGE_BYTES}
+    large = {name for name, step in steps.items() if step in staying and name not in with_callbacks}
     if not large:
         return []
     groups: dict[Holder, set[Holder]] = {}
@@ -51,13 +56,19 @@ def names_left_remote(cluster: BaseCluster, run: Run, outcome: Outcome, observed
             names_of.setdefault(("step", place.step), []).append(name)
     found = []
     for name in sorted(large):
-        holder = "step", outcome.results[name][0].step
+        holder = "step", steps[name]
         holders = groups.get(holder, {holder})
         names = sorted({other for each in holders for other in names_of.get(each, ())})
         is_own = all(kind == "step" and step in outcome.uses.groups for kind, step in holders)
         if is_own and large.issuperset(names) and name == names[0]:
             found.append(names)
     return found
+
+
+def large_remote_results(cluster: weakref.ref[BaseCluster], run: Run, steps: Collection[StepName]) -> list[StepName]:
+    """Return those of some steps whose results are large, and have not been fetched from another machine."""
+    sizes = {} if (far := cluster()) is None else _remote_bytes(far, run, steps)
+    return [step for step, size_bytes in sizes.items() if size_bytes >= _LARGE_BYTES]
 
 
 def _remote_bytes(cluster: BaseCluster, run: Run, names: Iterable[StepName]) -> dict[StepName, float]:
@@ -85,6 +96,8 @@ def _sharing(outcome: Outcome, observed: Observed | None) -> Iterable[tuple[Hold
     def holder_of(name: str) -> Holder:
         return ("step", outcome.results[name][-1].step) if name in outcome.results else ("variable", name)
 
+    for places in outcome.results.values():  # The variables of a block come from its one result.
+        yield from ((("step", place.step), ("step", places[-1].step)) for place in places[:-1])
     for view in outcome.views:
         yield from ((holder_of(name), holder_of(whole)) for name in view.names for whole in view.wholes)
     if observed is None:

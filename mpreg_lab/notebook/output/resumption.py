@@ -106,6 +106,7 @@ class Resumption:
         damage: What doubts have made invalid, as far as they are known.
         error: What the cell raises, because it cannot make up for these. None: it need not.
         doubts_of_values: Returns the doubts that only appear when the notebook prepares its variables.
+        large_remote: Returns those of some steps whose results are large, and on another machine.
         shown: The output that the cell has shown of the lines that run again.
     """
 
@@ -124,6 +125,7 @@ class Resumption:
         self.damage: Damage | None = None
         self.error: RunError | None = None
         self.doubts_of_values: Callable[[Run, Rest | None], Sequence[Doubt]] = lambda _run, _rest: ()
+        self.large_remote: Callable[[Run, Collection[StepName]], Collection[StepName]] = lambda _run, _steps: ()
         self.shown = ""
 
     def doubted_lines(self) -> set[int]:
@@ -195,7 +197,7 @@ class Resumption:
         failures = [step for step in failures if may_resume(step) or uses.group_of(step.name) not in below]
         if not all(map(may_resume, failures)):
             return None
-        wanted = {*self._needed, *_left_for_later_cells(run, self._outcome)}
+        wanted = {*self._needed, *_left_for_later_cells(run, self._outcome, self.large_remote)}
         if not (failures or wanted or below):
             return None
         too_long = _groups_of([step for step in failures if _kind_of(step) == _TOO_LONG], uses)
@@ -248,14 +250,20 @@ def with_stand_ins(workflow: Workflow, uses: Uses) -> Workflow | None:
     return map_steps(workflow, changed)
 
 
-def _left_for_later_cells(run: Run, outcome: Outcome) -> list[str]:
+def _left_for_later_cells(
+    run: Run, outcome: Outcome, large_remote: Callable[[Run, Collection[StepName]], Collection[StepName]]
+) -> list[str]:
     """Return the variables that have stayed on their nodes. Unless the cell assigns, no line has used them."""
     uses = outcome.uses
     found = []
-    for name in {name for use in uses.statements for name in use.lasting} if uses.assigns else ():
-        with suppress(Exception):  # Its line has no result. Other results are fetched for the variables anyway.
-            place = outcome.results[name][0]
-            if _is_block(run, place.step) and stayed_in(follow(run._stored(place.step), place)) is not None:
+    lasting = {name for use in uses.statements for name in use.lasting} if uses.assigns else set()
+    of_blocks = {name: places for name, places in outcome.results.items() if name in lasting and places}
+    of_blocks = {name: places for name, places in of_blocks.items() if _is_block(run, places[0].step)}
+    # A placeholder is small. Other results are fetched for the variables anyway.
+    large = large_remote(run, [places[-1].step for places in of_blocks.values()])
+    for name, places in of_blocks.items():
+        with suppress(Exception):  # Its line has no result.
+            if places[-1].step not in large and stayed_in(follow(run._stored(places[0].step), places[0])) is not None:
                 found.append(name)
     for use in uses.unread_assignments():
         for name, step in use.outputs.items():
