@@ -73,9 +73,9 @@ def _cluster(afterwards: ExitStack, settings: LoopSettings, function: object, ca
             # No cluster can be running. The nodes import the package while this process does.
             starting.enter_context(early_template())
         with without_collections():  # They would take a fifth of the time of these imports.
-            from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, running_clusters
+            from .local import AUTOMATIC, AUTOMATIC_THREADS, LocalCluster, default_clusters
 
-        running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
+        running = default_clusters()
         if running and (settings.threads or running[-1].name != AUTOMATIC_THREADS):
             return running[-1]
         if needs_processes:

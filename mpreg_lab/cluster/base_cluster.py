@@ -91,6 +91,8 @@ class BaseCluster(Verbs):
     """Whether this process is a fork of the one that has launched the cluster, and lacks its threads."""
     _is_connection = False
     """Whether `%mpreg connect` has made it, so that `stop` only disconnects."""
+    _is_borrowed = False
+    """Whether it stands for the user's client of Dask. It then runs only the cells and loops that name it."""
     _size: _Size | None = None
     """Only the automatic cluster has it."""
 
@@ -471,7 +473,8 @@ class BaseCluster(Verbs):
 
     def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Starter, str | Callable[..., Any]]:
         if isinstance(function, str):
-            function = self._registry.latest(FunctionName(normal_name(function))) or function
+            latest = self._registry.latest(FunctionName(normal_name(function)))
+            function = function if latest is None else latest
         return self._threads.submitter_for(self.submitter), function
 
     def _submitters(self) -> list[Starter]:

@@ -374,6 +374,12 @@ class DaskCluster(BaseCluster):
     def _is_far(self) -> bool:
         return self._launcher.is_far
 
+    @property
+    def _shares_files(self) -> bool:
+        """Whether a path means the same file in a step as in this program."""
+        workers = tuple(self._launcher.all_workers.values())
+        return not self._is_far or (bool(workers) and all(worker.has_our_files for worker in workers))
+
     def _empty_copies(self, run: Run, steps: Sequence[StepName]) -> list[Any] | None:
         """See `DaskPool.empty_copies`. None also if the results are cheap to fetch."""
         if not self._is_far or not self.running or not self.has_run(run):

@@ -33,7 +33,7 @@ from mpreg_lab.workflow.steps.names import normal_name
 from mpreg_lab.workflow.steps.resources import covers, enough_for
 from mpreg_lab.workflow.work_graph import width_of
 
-from . import settings
+from . import dask_clients, settings
 
 if TYPE_CHECKING:
     from mpreg_lab.store import Store
@@ -74,6 +74,8 @@ def running_cluster(notebook: Notebook, wanted: str | None) -> AnyCluster | None
     try:
         cluster = find_cluster()
     except NoClusterError:
+        return None
+    if cluster._is_borrowed:
         return None
     # An earlier cell with --threads must not keep this one from using all processors.
     return None if cluster.name == AUTOMATIC_THREADS and not cluster._registry.placed else cluster
@@ -152,6 +154,8 @@ class Notebook(NamedTuple):
         named = self.names.get(normal_name(wanted)) if wanted else None
         if isinstance(named, AnyCluster):
             return named
+        if wanted and dask_clients.is_of_dask(named):
+            return dask_clients.cluster_of(named, normal_name(wanted))
         if named is not None:
             raise MagicError(f"{wanted} is not a cluster, but a value of type {type(named).__name__}")
         return find_cluster(wanted)

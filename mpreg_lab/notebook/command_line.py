@@ -25,6 +25,8 @@ _WIDTH = 80
 _COLUMN = 26
 _MEANS_JOBS = re.compile(r"-n$|--((n|num|max)[-_]?)?(workers|jobs|cores|cpus|processes|procs?)\b")
 """What other tools call the option --jobs."""
+_NAME_OF_OPTION = re.compile(r"-[a-z]|--[a-z]{2,12}(-[a-z]{2,12}){0,2}")
+_MEANS_SECRET = re.compile(r"token|secret|pass|key|auth|-t\b")
 _SHOWN_SHORT = ("-c", "-o", "-r")
 """Help shows one spelling of an option: these, which the manual uses, or else the long one."""
 
@@ -157,7 +159,10 @@ PARAMETERS = {
     "before": Parameter("BEFORE", f"{_RUN}. Default: the second-to-last run", "runs"),
     "by_s": Parameter("SECONDS", read=delay),
     "cluster": Parameter(
-        "CLUSTER", "A variable, or the name of a cluster. Default: the newest cluster", "clusters", flags=("-c",)
+        "CLUSTER",
+        "A variable with a cluster or a Dask client, or a name. Default: the newest",
+        "clusters",
+        flags=("-c",),
     ),
     "detach": Parameter(text="Do not wait for the end of the run"),
     "delay_s": Parameter("SECONDS", "The additional delay of each frame. 0 ends the delay", read=delay),
@@ -399,9 +404,11 @@ class _Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         """Called by argparse if the line is invalid."""
-        if self._on_mistake:
-            raise MagicError(f"{self.prog}: {self._on_mistake}. {self.prog} --help lists the options") from None
         unknown = message.removeprefix("unrecognized arguments: ").split()
+        if self._on_mistake:
+            raise MagicError(
+                f"{self.prog}: {self._without_values(unknown)}. {self.prog} --help lists the options"
+            ) from None
         near = difflib.get_close_matches(unknown[0], self._flags, 1) if unknown and unknown[0].startswith("-") else []
         if "--jobs" in self._flags and unknown and _MEANS_JOBS.match(unknown[0]):
             near = ["--jobs"]
@@ -409,6 +416,15 @@ class _Parser(argparse.ArgumentParser):
             near = [ours]
         hint = f" Did you mean {near[0]}?" if near else ""
         raise MagicError(f"{self.prog}: {message}.{hint} {self.prog} --help lists the options")
+
+    def _without_values(self, words: list[str]) -> str:
+        """Describe a mistake, and repeat only the words that are clearly names of options."""
+        names = dict.fromkeys(word.partition("=")[0] for word in words)
+        flags = [name for name in names if _NAME_OF_OPTION.fullmatch(name) and name not in self._flags]
+        if not flags:
+            return self._on_mistake
+        text = f"it takes no {' and no '.join(flags)}"
+        return f"{text}: {self._on_mistake}" if _MEANS_SECRET.search(" ".join(flags)) else text
 
 
 def in_columns(left: str, right: str, column: int = _COLUMN) -> Iterator[str]:

@@ -9,6 +9,7 @@ import getpass
 import os
 from contextlib import ExitStack
 from pathlib import Path
+from typing import Literal
 from urllib.parse import urlsplit
 
 from mpreg_lab.cluster.connected import ConnectedCluster
@@ -33,6 +34,7 @@ NOT_IN_CELL = f"Never write a token in a cell, which is saved with the notebook.
 GATEWAY_NODE = "notebook"
 _ANSWER_S = 5.0
 _OF_DASK = ("tcp://", "tls://")
+_Server = Literal["node", "dask", "mpreg"]
 
 
 class _Gateway(LocalCluster):
@@ -62,20 +64,21 @@ def connect(
     check_name(name, "the name of a cluster")
     if "@" in url or "?" in url or "#" in url:
         raise MagicError(f"%mpreg connect: an address has only a host and a port. {NOT_IN_CELL}")
+    given = {"--token-file": token_file, "--ask-token": ask_token, "--ca": ca, "--cluster-id": cluster_id}
+    flags = [flag for flag, value in given.items() if value]
     if url.startswith(_OF_DASK):
-        given = {"--token-file": token_file, "--ask-token": ask_token, "--ca": ca, "--cluster-id": cluster_id}
-        return _to_dask(url, name, [flag for flag, value in given.items() if value])
+        return _to_dask(url, name, flags)
     tokens = _tokens(url, token_file, asks=ask_token, uses_environment=_may_get_token(url))
     tls = Tls(ca=ca) if ca else None
     for token, origin in tokens:
         try:
-            if not _is_our_node(url, token, tls):
-                break
-            return ConnectedCluster(url, name=name, token=token, tls=tls)
+            if (server := _server_at(url, token, tls)) == "node":
+                return ConnectedCluster(url, name=name, token=token, tls=tls)
+            break
         except ConnectError as error:
             if origin == tokens[-1][1] or not str(error).endswith(WRONG_TOKEN):
                 raise ConnectError(_with_remedy(str(error), origin)) from None
-    return _through_gateway(url, name, cluster_id, tls)
+    return _to_dask(url, name, flags) if server == "dask" else _through_gateway(url, name, cluster_id, tls)
 
 
 def note_on_python(cluster: ConnectedCluster) -> str:
@@ -159,17 +162,21 @@ def _with_remedy(message: str, origin: str) -> str:
     return message
 
 
-def _is_our_node(url: str, token: Secret | None, tls: Tls | None) -> bool:
-    """Whether the handshake names a protocol of mpreg_lab. An MPREG server would log our first message as an error."""
+def _server_at(url: str, token: Secret | None, tls: Tls | None) -> _Server:
+    """Return the kind of server that the handshake shows. The others would log our first message as an error."""
 
-    async def announced() -> int | None:
+    async def announced() -> _Server:
         connection = await websocket.connect(url, token=token, tls=tls, timeout_s=_ANSWER_S)
         await connection.close()
-        return connection.protocol
+        if connection.protocol is not None:
+            return "node"
+        response = connection._websocket.response if isinstance(connection, websocket.WebSocketConnection) else None
+        # Dask serves with Tornado, and MPREG with websockets.
+        return "dask" if response and "Tornado" in "".join(response.headers.get_all("Server")) else "mpreg"
 
     loop = LoopThread("mpreg-connect")
     try:
-        return loop.call(announced()) is not None
+        return loop.call(announced())
     finally:
         loop.stop()
 

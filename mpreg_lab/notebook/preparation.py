@@ -114,6 +114,6 @@ def _is_on() -> bool:
 
 
 def _newest_cluster() -> Any:
-    running_clusters = getattr(sys.modules.get("mpreg_lab.cluster.local"), "running_clusters", None)
-    running = () if running_clusters is None else running_clusters()
+    default_clusters = getattr(sys.modules.get("mpreg_lab.cluster.local"), "default_clusters", None)
+    running = () if default_clusters is None else default_clusters()
     return running[-1] if running else None

@@ -126,6 +126,8 @@ class Rebinding:
             with suppress(RuntimeError):  # A terminal has no event loop, and no live views.
                 self._idle = asyncio.get_running_loop().call_later(_IDLE_S, self._follow_plain_cells)
         self._deletions.after_cell()
+        if dask_clients := imported("mpreg_lab.notebook.dask_clients"):
+            dask_clients.disconnect_closed()
         if result is not None and isinstance(result.result, Run):
             release_with_cell(weakref.ref(result.result))
         cell = getattr(getattr(result, "info", None), "cell_id", None)

@@ -1,7 +1,7 @@
 """Makes steps of the calls of the notebook's functions inside arguments, as in `both(fit(1), fit(2))`.
 
 The notation evaluates such arguments in the notebook, one after another. `leaving.py` says which calls may leave it.
-So that no result changes, these steps are never cached, and only run on nodes that the notebook has started. Like the
+So that no result changes, these steps are never cached, and only run on nodes that have the notebook's files. Like the
 moved calls of a stage, they return to the notebook if they fail on a node, or draw from a generator that has a seed:
 see `failures`. A later line that writes waits for them, since Python would not reach it after a failure.
 Stored workflows name `run_inner_call`.

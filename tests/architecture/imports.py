@@ -65,7 +65,7 @@ INNER_LEVELS = {
     "node": ("*", "peers", "cache", "loops", "execution", "entry", "mpreg", "node"),
     "notebook": (
         *(
-            "kernel widgets command_line settings clusters connecting earlier_runs run_without_steps",
+            "kernel widgets command_line settings clusters connecting dask_clients earlier_runs run_without_steps",
             "output",
             "lineage",
             "display",

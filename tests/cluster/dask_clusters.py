@@ -13,11 +13,11 @@ LARGE = 200_000
 
 
 @contextmanager
-def dask_cluster(workers: int, **options: Any) -> Iterator[Any]:
-    """Start workers with one thread each. They are in this process, but all values reach them as bytes."""
+def dask_cluster(workers: int, *, processes: bool = False, **options: Any) -> Iterator[Any]:
+    """Start workers with one thread each. By default they are in this process, but all values reach them as bytes."""
     options = {"protocol": "tcp://", "host": "127.0.0.1", "silence_logs": 50, "dashboard_address": None} | options
     options["scheduler_kwargs"] = {"dashboard": False, "dashboard_address": "127.0.0.1:0"}
-    with distributed.LocalCluster(n_workers=workers, threads_per_worker=1, processes=False, **options) as dask:
+    with distributed.LocalCluster(n_workers=workers, threads_per_worker=1, processes=processes, **options) as dask:
         yield dask
 
 

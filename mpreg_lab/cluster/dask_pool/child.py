@@ -12,8 +12,9 @@ import json
 import mmap
 import os
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -33,9 +34,11 @@ from mpreg_lab.errors import ClusterError, MpregError
 from mpreg_lab.node.execution import journal
 from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.node.execution.process_state import ProcessState
+from mpreg_lab.step_context import current_step
 from mpreg_lab.system import children, interrupts
 from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
+from mpreg_lab.values.adapters import distributed as persisted
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.values.packing.main_module import stand_in_for_main
 from mpreg_lab.values.packing.module_state import Place
@@ -70,6 +73,7 @@ def main() -> None:
     measure_process()
     pipe = Pipe(os.fdopen(incoming, "rb"), os.fdopen(outgoing, "wb"))
     session, inbox = ChildSession(pipe.send), runtime.SimpleQueue[tuple[Any, ...]]()
+    persisted.call_in_worker = session.compute_in_worker
     outlet.open(lambda line: session.send(("logged", line)))
 
     def listen() -> None:
@@ -134,6 +138,19 @@ class ChildSession(Session):
         if self._written is not None and task.paths and task.left:
             self._written.note_named((task.job.run, next(reversed(task.left.values()))), task.paths)
         super()._on_start(number, dropped)
+
+    def compute_in_worker(self, call: Callable[[], Any]) -> Any:
+        """Make one call of the current step on the thread of its task. The rest of the step runs here."""
+        step = current_step()
+        attempt = step.run, step.step, step.attempt
+        with self._lock:
+            tasks = [task for task in self._tasks.values() if task.job.run == step.run and task.has_started]
+            task = next((task for task in tasks if step.step in task.left.values()), None)
+            if task is None:
+                raise ClusterError(f"step {step.step!r} has ended, so it cannot compute on its Dask cluster")
+            task.in_worker.append(attempt)
+            in_worker.ways[attempt] = in_worker.Way(partial(self._call_in_worker, task), True, self._all_in_worker)
+        return in_worker.call_in_worker(call)
 
     def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
         if self._rule == "here" and not self._is_worker_there:

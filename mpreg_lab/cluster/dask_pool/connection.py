@@ -14,11 +14,14 @@ from typing import TYPE_CHECKING, Any
 
 import dask.config
 import distributed
-from distributed.comm.core import connect
+from distributed.comm.core import CommClosedError, FatalCommClosedError, connect
+from distributed.core import send_recv
 
 from mpreg_lab import runtime
 from mpreg_lab.errors import ConnectError
 from mpreg_lab.node.execution.caller import INLINE_BYTES
+from mpreg_lab.step_context import release_slot
+from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.values.inspection.distributions import version_of
 
 from .agent.pipe import Stored
@@ -28,6 +31,12 @@ from .wire import Frame, Wire
 
 _CONNECT_S = 10
 _CLOSE_S = 5
+_END_OF_REQUEST = {"padding": "\r\n\r\n"}
+"""Dask ignores this part of a handshake. A web server, which would wait for more, refuses the request at once."""
+_OTHER_PORT = (
+    "It may be the dashboard of Dask (port 8787 by default) or another server. Use the address that `dask scheduler` "
+    "prints (port 8786 by default), with its protocol"
+)
 
 _PACKAGE = Path(__file__).parents[2]
 _FILES = [
@@ -80,6 +89,19 @@ class _OnWorkers(_InAgent, distributed.WorkerPlugin):
     pass
 
 
+def _without_slot(sync: Callable[..., Any]) -> Callable[..., Any]:
+    @functools.wraps(sync)
+    def wait(*args: Any, **options: Any) -> Any:
+        with release_slot():
+            return sync(*args, **options)
+
+    return wait
+
+
+_waits_of_clients = Patches({"distributed": lambda module: [Patch(module.Client, "sync", _without_slot)]})
+"""On a worker in this process, `compute()` in a step uses the program's client. Its tasks need the step's thread."""
+
+
 class Connection:
     """A session with a scheduler. Must be used on the loop on which it was created.
 
@@ -119,7 +141,12 @@ class Connection:
         def take(event: tuple[Any, ...]) -> None:
             opened.set() if event[0] == "opened" else self._on_event(self, *event)
 
-        host.programs[self.session] = functools.partial(Session, wire=self.wire)
+        def session_here(*args: Any) -> Session:
+            _waits_of_clients.hold(self)
+            return Session(*args, wire=self.wire)
+
+        host.programs[self.session] = session_here
+        self._closing.callback(_waits_of_clients.release, self)
         self._closing.callback(host.programs.pop, self.session)
         try:
             await self._knock()
@@ -142,6 +169,8 @@ class Connection:
             await client.register_plugin(_OnWorkers("host.Host()"), name=_NAME)
             await getattr(client.scheduler, internals.OPEN)(session=self.session, client=client.id)
             await asyncio.wait_for(opened.wait(), _CONNECT_S)
+        except ConnectError:
+            raise
         except (OSError, TimeoutError, ValueError) as exc:
             raise ConnectError(
                 f"no Dask scheduler answers at {self.address!r}: {exc}. Start one with `dask scheduler`, or launch "
@@ -164,8 +193,31 @@ class Connection:
                 "its address needs TLS, but no certificates were given. Pass security=distributed.Security(...) to "
                 "DaskCluster, or pass a connected distributed.Client instead of the address"
             )
-        comm = await connect(self.address, timeout=_CONNECT_S, **arguments)  # type: ignore[no-untyped-call]
-        await comm.close()
+        try:
+            # The timeout of Dask does not cover its handshake. It ends first, if no connection is accepted.
+            async with asyncio.timeout(_CONNECT_S + 1):
+                comm = await connect(self.address, _CONNECT_S, handshake_overrides=_END_OF_REQUEST, **arguments)  # type: ignore[no-untyped-call]
+        except TimeoutError:
+            raise ConnectError(
+                f"{self.address!r} accepts connections, but no Dask scheduler has answered there in {_CONNECT_S} s. "
+                f"{_OTHER_PORT}"
+            ) from None
+        except FatalCommClosedError:  # It says what is wrong with TLS.
+            raise
+        except MemoryError, OverflowError, CommClosedError:  # Dask takes the first bytes of the answer for a length.
+            raise ConnectError(f"the server at {self.address!r} is no Dask scheduler. {_OTHER_PORT}") from None
+        try:
+            identity = await asyncio.wait_for(send_recv(comm, op="identity"), _CONNECT_S)
+        finally:
+            await comm.close()
+        if "scheduler" in identity:
+            raise ConnectError(
+                f"{self.address!r} is a Dask worker. Connect to its scheduler: {identity['scheduler']!r:.200}"
+            )
+        if "workers" not in identity:
+            raise ConnectError(
+                f"{self.address!r} is the nanny of a Dask worker. Connect to the scheduler (port 8786 by default)"
+            )
 
     async def close(self) -> None:
         """End the session. Dask releases its results. May be called twice."""

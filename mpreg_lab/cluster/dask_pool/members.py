@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from typing import Any, NamedTuple, TypeVar
 
@@ -59,6 +60,7 @@ class WorkerHandle(Handle):
         problem: Why it cannot run any step. Empty: it can, or will soon.
         problems: Why it cannot run some functions.
         wrong_directory: Why it cannot run steps in the program's directory, if it must.
+        has_our_files: Whether steps begin in the program's directory, on its machine or because the user says so.
         tried_s: When it last began to load its session or functions again. See `DaskLauncher.try_again`.
         is_retiring: Whether it has left, but may still report the outcomes of its running steps.
         is_unguarded: Whether it has a memory limit that nothing enforces for its child.
@@ -86,7 +88,7 @@ class WorkerHandle(Handle):
         self.tried_s = runtime.monotonic()
         self.problems: dict[FunctionName, str] = {}
         self.running = self.ended = self.restarts = 0
-        self.is_ready = self.is_retiring = self.is_unguarded = False
+        self.is_ready = self.is_retiring = self.is_unguarded = self.has_our_files = False
         self._rule = directory
         self.backlog: asyncio.Future[None] | None = None
         self.usage: Usage | None = None
@@ -251,6 +253,8 @@ class WorkerHandle(Handle):
             return
         self._changes = changes
         exists, is_ours = await self.call("relocate", *changes, mark_of(now.directory), self._rule)
+        # On another machine, an absolute path can mean another file.
+        self.has_our_files = is_ours and (self._rule == "here" or self.machine == socket.gethostname())
         self.wrong_directory = ""
         if self._rule == "here" and not is_ours:
             self.wrong_directory = f"it lacks the working directory {directory}, or has another one there. {ANYWHERE}"

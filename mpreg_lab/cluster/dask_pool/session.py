@@ -97,7 +97,7 @@ class _Task:
         inputs: The inputs that the worker has lent, by what identifies them.
         timeout_s, paths: See `Chain`.
         timed_out: The keys of the calls whose timeouts have been reported.
-        called: The outcomes of calls in the worker.
+        called: The outcomes of calls in the worker, for the thread that holds `calling`.
     """
 
     def __init__(self, key: tuple[Any, ...], job: Job, inputs: dict[Hashable, Payload], chain: Chain) -> None:
@@ -115,6 +115,7 @@ class _Task:
         self.has_slot = True
         self.in_worker: list[tuple[RunId, StepName, int]] = []
         self.called: runtime.SimpleQueue[Any] = runtime.SimpleQueue()
+        self.calling = runtime.Lock()
 
 
 class _Executor(Executor):
@@ -307,8 +308,9 @@ class Session:
             task.left.pop(key, None)
 
     def _call_in_worker(self, task: _Task, call: Any, package: tuple[str, str] = ("", "")) -> Any:
-        self._post(task.key[2], "call", call, *package)
-        return task.called.get()
+        with task.calling:
+            self._post(task.key[2], "call", call, *package)
+            return task.called.get()
 
     def _on_called(self, number: int, outcome: Any) -> None:
         if (task := self._tasks.get(number)) is not None:

@@ -368,7 +368,9 @@ class FunctionRegistry:
         return is_of_notebook and not is_async(function) and bool(large_parts(parts))
 
     def latest(self, name: FunctionName) -> Function | None:
-        return self._versions.latest(name) or _BUILTINS.get(name) or functions_of_program((name,)).get(name)
+        if (found := self._versions.latest(name)) is not None:  # A function of `dask.delayed` has no truth value.
+            return found
+        return _BUILTINS.get(name) or functions_of_program((name,)).get(name)
 
     async def refresh(
         self, workflow: Workflow, client: AsyncClient, *, uses_earlier: bool

@@ -295,7 +295,7 @@ def make_batch(
     """
     others = calls.others
     if type(function) is UnloadedFunction:
-        function = function.function or function
+        function = function if function.function is None else function.function
     is_loaded = function is not None and type(function) is not UnloadedFunction
     can_be_quick = is_loaded and job.unfetched is None and not caller.shares_values
     if calls.caching is not None:

@@ -20,6 +20,7 @@ from mpreg_lab.errors import MpregError
 from mpreg_lab.examples import EXAMPLES
 from mpreg_lab.notebook.clusters import Notebook, members
 from mpreg_lab.notebook.command_line import Command, Parameter, names
+from mpreg_lab.notebook.dask_clients import is_of_dask
 from mpreg_lab.notebook.settings import SETTINGS
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
@@ -107,7 +108,8 @@ class KnownNames:
 
     @property
     def clusters(self) -> Sequence[str]:
-        held = (name for name in self.names if isinstance(self._notebook.names[name], Launched | Client))
+        values = ((name, self._notebook.names[name]) for name in self.names)
+        held = (name for name, value in values if isinstance(value, Launched | Client) or is_of_dask(value))
         return list(dict.fromkeys([*held, *(cluster.name for cluster in running_clusters())]))
 
     @property

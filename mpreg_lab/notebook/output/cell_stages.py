@@ -14,6 +14,7 @@ from msgspec.structs import replace
 from mpreg_lab import terminal
 from mpreg_lab.client.placement import Placements
 from mpreg_lab.client.runs.run import Run, start_rerun
+from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.errors import MpregError, RunError, RunFailedError
 from mpreg_lab.notebook.clusters import AnyCluster, client_of, members
@@ -65,7 +66,11 @@ def nodes_of(cluster: Callable[[], AnyCluster | None], namespace: Mapping[str, o
         is_same = registered is namespace.get(name) or name_of(registered) == name.rpartition(".")[2]
         return not is_same or len(offers) < len(nodes) or any(info.resources for info in offers)
 
-    return Nodes(cannot_be_sent, places, lambda: isinstance(cluster(), LocalCluster | None))
+    def share_files() -> bool:
+        running = cluster()
+        return running._shares_files if isinstance(running, DaskCluster) else isinstance(running, LocalCluster | None)
+
+    return Nodes(cannot_be_sent, places, share_files)
 
 
 def kept_result(run: Run, name: str) -> object:

@@ -89,9 +89,9 @@ class CellOptions(NamedTuple):
             return frontend().cluster_named(self.cluster, names)
         if "mpreg_lab.cluster.base_cluster" not in sys.modules:
             return None
-        from mpreg_lab.cluster.local import AUTOMATIC_THREADS, running_clusters
+        from mpreg_lab.cluster.local import AUTOMATIC_THREADS, default_clusters
 
-        running = [cluster for cluster in running_clusters() if not cluster._is_inherited]
+        running = default_clusters()
         return running[-1] if running and (self.threads or running[-1].name != AUTOMATIC_THREADS) else None
 
     def placements(self, names: dict[str, Any]) -> Placements | None:

@@ -280,7 +280,7 @@ def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[t
         return [(("cell", position), part) for (_, position), part in values]
     if with_cells and is_table(value):
         return _changing_cells(value, most)
-    if kind in LEAVES or issubclass(kind, _NOT_DATA) or rules_of(kind).is_container:
+    if kind in LEAVES or issubclass(kind, _NOT_DATA) or (rules := rules_of(kind)).is_container or rules.is_constant:
         return []
     return parts_of(value, with_attributes=not is_drawing(kind))
 
@@ -301,7 +301,7 @@ def can_change(value: Any) -> bool:
     kind = type(value)
     if kind.__hash__ is None:
         return True
-    if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins":
+    if kind in LEAVES or issubclass(kind, _NOT_DATA) or module_of(kind) == "builtins" or rules_of(kind).is_constant:
         return False
     return _has_identity(kind) or rules_of(kind).modifications is not None or bool(named_parts(value))
 

@@ -22,7 +22,7 @@ _T = TypeVar("_T")
 _ADAPTED = frozenset(
     (
         *("matplotlib", "numba", "numpy", "pandas", "pint", "polars", "pyarrow", "rdkit", "scipy", "sklearn"),
-        *("sentence_transformers", "statsmodels", "torch", "transformers"),
+        *("dask", "distributed", "sentence_transformers", "statsmodels", "torch", "transformers"),
     )
 )
 _NEVER_REDUCED = (type(None), bool, int, float, str, bytes, bytearray, list, tuple, dict, set, frozenset, object, type)
@@ -68,6 +68,7 @@ class Rules:
         is_flat: Whether an object consists of a few buffers, and can certainly be pickled.
         has_no_code: Whether an object certainly holds no functions, classes or objects of the user.
         is_container: Whether its objects are arrays, tables or columns.
+        is_constant: Whether its objects never change, so that it does not matter which values share them.
         attributes: Returns what the program has set on a table. `reduce`, `copy` and `contents` include that.
         loses_attributes: Whether `__reduce_ex__` omits attributes that `reduce` keeps.
         is_reliable: Whether an object can be unpickled if it can be pickled.
@@ -91,6 +92,7 @@ class Rules:
     is_flat: Callable[[Any], bool] = _no
     has_no_code: Callable[[Any], bool] = _no
     is_container: bool = False
+    is_constant: bool = False
     attributes: Callable[[Any], dict[str, Any]] = lambda _: {}
     loses_attributes: bool = False
     is_reliable: bool = False

@@ -311,6 +311,34 @@ def test_large_intermediate_results_stay_on_the_workers(remote, cell, size_bytes
     assert cell("", "np.array_equal(run['doubled'], doubled)")
 
 
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "one = load(40, MB)\ntwo = double(one)",
+        "one, two = pair(MB)",
+        "one = load(40, MB)\ntwo = one[::2]",
+        "one = load(40, MB)\ntwo = double(one)\ntwo += 1",
+        "one = load(40, MB)\nboth = {'a': one}\ntwo = double(both['a'])",
+        "a = load(40, 200_000)\nb = double(a)\none = double(b)\ntwo = double(one)",
+    ],
+)
+def test_the_large_variables_of_a_cell_cross_the_link_only_when_they_are_used(remote, cell, lines):
+    cell("def pair(size_bytes):\n    return load(40, size_bytes), load(41, size_bytes)", MB=MB)
+    lines += "\nout = total(one, two)"
+    values = "out, one.tobytes(), two.tobytes(), np.shares_memory(one, two)"
+    with remote.link.counting() as moved:
+        cell("%%mpreg_workflow\n" + lines)
+    assert sum(moved.values()) < 400_000
+    assert cell(f"found = {values}", "found") == cell(lines, values)
+
+
+def test_reads_inside_a_call_stay_in_the_notebook_if_the_workers_have_other_files(cell, unshared):
+    (Path.cwd() / unshared.name).joinpath("size").write_text("notebook")
+    cell("def read(path):\n    time.sleep(0.01)\n    return (path / 'size').read_text()", folder=unshared)
+    assert cell("%%mpreg_workflow -o run\nout = max([read(folder) for _ in range(2)])", "out") == "notebook"
+    assert cell("", "len(run.record.steps)") == 1
+
+
 def test_a_small_intermediate_result_does_not_need_its_worker(cluster, cell):
     cell("%%mpreg_workflow -o run\npart = load(1, 60_000)\nout = total(part)")
 

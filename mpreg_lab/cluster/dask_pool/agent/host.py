@@ -35,6 +35,7 @@ from types import FunctionType
 from typing import Any
 
 import cloudpickle
+import dask.core
 import distributed
 import psutil
 from distributed.protocol.serialize import to_serialize
@@ -67,6 +68,8 @@ _LEAVE_S = 3.0
 RETIRE_S = 5.0
 """How long the running steps of a retired worker may go on."""
 _LOOK_S = 0.1
+_PERSISTED_BYTES = 1_000_000_000
+"""The most data that a result takes from the cluster. It must fit into one worker several times."""
 _UPLOADED = (".py", ".zip", ".egg", ".pyz")
 _CRASHED, _CANCELLED = "has crashed", "was ended to stop a cancelled step"
 _BOOT = f"""
@@ -507,11 +510,30 @@ def _call_plainly(call: Any, prepare: Callable[[], None]) -> Any:
 
 
 class _Outcome(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
-    """Pickles the classes that came with a call as their positions, and ours by name. See `in_worker.py`."""
+    """Pickles the classes that came with a call as their positions, and ours by name. See `in_worker.py`.
 
-    def __init__(self, classes: Sequence[type]) -> None:
+    A collection that the call has persisted takes its data along, which Dask would drop when the call has returned.
+
+    Args:
+        data: The results of its futures, by the addresses of these objects.
+    """
+
+    def __init__(self, classes: Sequence[type], data: dict[int, Any] | None = None) -> None:
         self._file, self._positions = io.BytesIO(), {id(kind): at for at, kind in enumerate(classes)}
+        self._classes, self._data = classes, data or {}
+        self._collections: list[Any] = []
+        self._futures: list[Any] = []
+        """Those of a client in this worker. Those that came with the call have none."""
         super().__init__(self._file)
+
+    def reducer_override(self, value: Any) -> Any:
+        if type(value) is distributed.Future and value.client is not None:
+            if id(value) in self._data:
+                return tuple, ([dask.core.literal(self._data[id(value)])],)  # type: ignore[no-untyped-call]  # A task.
+            self._futures.append(value)
+        elif hasattr(type(value), "__dask_postpersist__"):
+            self._collections.append(value)
+        return super().reducer_override(value)
 
     def persistent_id(self, value: Any) -> int | str | None:
         is_ours = isinstance(value, type | FunctionType) and str(value.__module__).startswith(COPY)
@@ -522,7 +544,25 @@ class _Outcome(cloudpickle.Pickler):  # type: ignore[misc]  # it has no hints
 
     def packed(self, outcome: tuple[bool, Any]) -> bytes:
         self.dump(outcome)
+        if self._futures and self._collections and not self._data:
+            inside = _Outcome(self._classes)
+            inside.dump(self._collections)
+            if inside._futures:
+                return _Outcome(self._classes, _data_of(inside._futures)).packed(outcome)
         return self._file.getvalue()
+
+
+def _data_of(futures: list[Any]) -> dict[int, Any]:
+    """Return the results of futures, by the addresses of these objects."""
+    with distributed.worker_client() as client:  # Their tasks may need the slot of this one.
+        distributed.wait(futures)  # type: ignore[no-untyped-call]  # it has no hints
+        keys = [future.key for future in futures if future.status == "finished"]
+        if keys and (size_bytes := sum(client.nbytes(keys).values())) > _PERSISTED_BYTES:
+            raise MemoryError(
+                f"the step has persisted {size_bytes / 1e9:.1f} GB, which is too much for its result. Return the "
+                "collection without persist(), and persist it in a plain cell"
+            )
+        return dict(zip(map(id, futures), client.gather(futures), strict=True))
 
 
 def _surroundings(folder: str) -> tuple[Any, ...]:
