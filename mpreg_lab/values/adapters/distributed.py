@@ -60,10 +60,10 @@ def _compute(graph: Any, keys: Any, **options: Any) -> Any:
     """A scheduler in the sense of `dask.compute(scheduler=...)`."""
 
     def with_client_of_worker() -> Any:  # Pickle sends a local function as code.
-        return __import__("distributed").get_client().get(graph, keys)
+        return sys.modules["distributed"].get_client().get(graph, keys)
 
     if not (addresses := sorted({*_addresses.copy().values()})):
-        return __import__("dask.threaded").threaded.get(graph, keys, **options)
+        return sys.modules["dask.threaded"].get(graph, keys, **options)
     if call_in_worker is not None:
         return call_in_worker(with_client_of_worker)
     if len(addresses) > 1 or addresses[0].partition(":")[0] in ("", "inproc"):
