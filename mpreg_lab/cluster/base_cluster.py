@@ -41,6 +41,7 @@ from mpreg_lab.view.formats.style import counted
 from mpreg_lab.workflow.model import Step, Workflow
 from mpreg_lab.workflow.plan import SENT_FUNCTION
 from mpreg_lab.workflow.steps.names import normal_name
+from mpreg_lab.workflow.steps.resources import GivenResources
 from mpreg_lab.workflow.steps.text import plain
 
 from .default_store import DefaultStores
@@ -274,7 +275,7 @@ class BaseCluster(Verbs):
         self,
         /,
         *,
-        resources: Iterable[str] | str = (),
+        resources: GivenResources = (),
         name: str | None = None,
         nodes: Iterable[str] | str | None = None,
     ) -> Callable[[F], F]: ...
@@ -283,7 +284,7 @@ class BaseCluster(Verbs):
         function: F | None = None,
         /,
         *,
-        resources: Iterable[str] | str = (),
+        resources: GivenResources = (),
         name: str | None = None,
         nodes: Iterable[str] | str | None = None,
     ) -> F | Callable[[F], F]:
@@ -303,7 +304,7 @@ class BaseCluster(Verbs):
         self,
         function: Callable[..., Any],
         *,
-        resources: Iterable[str] | str = (),
+        resources: GivenResources = (),
         name: str | None = None,
         nodes: Iterable[str] | str | None = None,
     ) -> None:
@@ -313,6 +314,7 @@ class BaseCluster(Verbs):
         except those that are blocked by a step. These receive it later, and get no new steps until then.
 
         Args:
+            resources: What a node needs to receive it. Each call holds the amounts, as in `{"gpu": 0.5}`.
             nodes: The names of the nodes that receive the function. None: all nodes that hold the resources.
 
         Raises:

@@ -20,6 +20,7 @@ from mpreg_lab.protocol.messages import Member
 from mpreg_lab.types import FunctionName, NodeName, Resource, StepName
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.workflow.plan import did_you_mean
+from mpreg_lab.workflow.steps.resources import GivenResources, common_to
 
 from .base_cluster import BaseCluster, open_store
 from .draining import check_count, check_timeout, new_names, own_node, surplus
@@ -47,8 +48,8 @@ _BEFORE_ADAPTING = 500
 class DaskCluster(BaseCluster):
     """A cluster whose steps run on Dask distributed. It is used like LocalCluster. See docs/reference/dask.md.
 
-    A step runs on a worker that has its resources, matched by the names in `dask worker --resources "gpu=1"`. Steps do
-    not consume resources. Workers need the same version of Python, and the libraries that the functions import. They
+    A step runs on a worker that has its resources, as in `dask worker --resources "gpu=2"`. Dask counts the amounts
+    that steps ask for. Workers need the same version of Python, and the libraries that the functions import. They
     receive this package if they lack it, and run the steps in a child process.
 
     Args:
@@ -201,8 +202,11 @@ class DaskCluster(BaseCluster):
     # --- workers that this cluster has launched ---
 
     @hide_internal_frames
-    def add(self, name: str, resources: Iterable[str] | str = ()) -> None:
+    def add(self, name: str, resources: GivenResources = (), *, slots: int | None = None) -> None:
         """Add a worker, with the functions that its resources allow.
+
+        Args:
+            slots: The number of its threads. None: as many as the first workers have.
 
         Raises:
             ClusterError: If the workers were started elsewhere. This also holds for the following methods.
@@ -214,8 +218,8 @@ class DaskCluster(BaseCluster):
                 f"there is already a worker {name!r}. If it has ended, restart it: cluster.restart({name!r})"
             )
         like = own.like
-        named = node_spec(name, resources, like.slots)
-        spec = msgspec.structs.replace(like, name=named.name, resources=named.resources)
+        named = node_spec(name, resources, like.slots if slots is None else slots)
+        spec = msgspec.structs.replace(like, name=named.name, resources=named.resources, slots=named.slots)
         self._change(name, partial(own.start, spec), is_present=True, doing="add()")
 
     @hide_internal_frames
@@ -259,7 +263,7 @@ class DaskCluster(BaseCluster):
             specs = [spec for name, spec in own.specs.items() if not own.has_ended(name)]
             if nodes >= len(specs):
                 every = [*own.specs.values()] or [own.like]
-                common = frozenset.intersection(*[spec.resources for spec in every])
+                common = common_to([spec.resources for spec in every])
                 new = new_names(own.specs, nodes - len(specs))
                 await own.start(*[msgspec.structs.replace(own.like, name=name, resources=common) for name in new])
                 for name in new:

@@ -230,6 +230,7 @@ SEES_ONLY = {
         "workflow.steps.names",
         "workflow.steps.notices",
         "workflow.steps.output_codec",
+        "workflow.steps.resources",
         "workflow.steps.text",
         "workflow.model",
         "errors",

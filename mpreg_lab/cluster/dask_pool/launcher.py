@@ -41,6 +41,7 @@ from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
 from .own_modules import Source, source_of
 from .pool import DaskPool
+from .resources import for_worker, of_worker
 from .router import SLOW_S, PoolRouter
 from .tickets import TICKET_BYTES
 from .unshared import Unshared
@@ -393,10 +394,10 @@ class DaskLauncher(Launcher):
     # --- workers ---
 
     def _on_joined(
-        self, connection: Connection, described: tuple[str, str, int, Iterable[Any]]
+        self, connection: Connection, described: tuple[str, str, int, dict[str, float]]
     ) -> asyncio.Future[None]:
         address, name, threads, resources = described
-        spec = NodeSpec(NodeName(name), frozenset(resources), threads)
+        spec = NodeSpec(NodeName(name), of_worker(resources), threads)
         worker = WorkerHandle(spec, address, connection, self._start, self._directory, self._warn)
         self.all_workers[address] = worker
         self._update_router()
@@ -445,7 +446,9 @@ class DaskLauncher(Launcher):
         """Treat a worker as one that has just joined."""
         address = old.address
         self._on_left(connection, address)
-        preparing = self._on_joined(connection, (address, old.spec.name, old.spec.slots, old.spec.resources))
+        preparing = self._on_joined(
+            connection, (address, old.spec.name, old.spec.slots, for_worker(old.spec.resources))
+        )
         new = self.all_workers[address]
         new.ended, new.restarts = old.ended, 0 if old.is_ready else old.restarts + 1
         if any(other.is_ready for other in self.all_workers.values()):

@@ -26,6 +26,7 @@ from mpreg_lab.system.machine import allow_open_files
 from mpreg_lab.view.cluster_status import Life
 
 from .agent.internals import NO_PROFILER, LocalNanny, LocalWorker, set_status
+from .resources import for_worker
 
 _CHECK_S = 0.01
 _FILES_PER_WORKER = 16
@@ -160,7 +161,7 @@ class LocalWorkers:
                     action(each)
 
     def _for_dask(self, spec: NodeSpec) -> dict[str, Any]:
-        options = {**self._place, "nthreads": spec.slots, "resources": dict.fromkeys(spec.resources, 1)}
+        options = {**self._place, "nthreads": spec.slots, "resources": for_worker(spec.resources)}
         if self.processes:
             allow_open_files(len(self.specs) * _FILES_PER_WORKER)
             options["limit_s"] = start_limit_s(len(self.specs))

@@ -59,19 +59,22 @@ from mpreg_lab.protocol.messages import (
     RemoteResult,
 )
 from mpreg_lab.support.weak_set import WeakSet
-from mpreg_lab.types import POOL, ClockTime, FunctionName, NodeName, RunId, StepName
+from mpreg_lab.types import POOL, ClockTime, FunctionName, NodeName, Resource, RunId, StepName
 from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.values.shared_memory import SHARED_BYTES
 from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import SENT_FUNCTION
+from mpreg_lab.workflow.scheduling.amounts import Stock
 from mpreg_lab.workflow.scheduling.failures import lost_in_progress
 from mpreg_lab.workflow.steps.names import functions_among
+from mpreg_lab.workflow.steps.resources import covers, units_in
 
 from .connection import Connection, internals
 from .in_worker import PREFIX
 from .members import BUILTIN_INFOS, WorkerHandle
 from .named_paths import named_paths
+from .resources import for_task
 from .tasks import Task, Value
 from .tickets import Tickets
 from .uploads import Contents, Upload, keep_a_while
@@ -86,8 +89,6 @@ _SAVED_BYTES = 250_000_000
 _HELD = RemoteResult(POOL, RunId(""), StepName(""))
 _OLDEST = 64
 """How many tasks are looked at to find a backlog."""
-_SHARE = 2.0**-20
-"""The amount of a resource that a task takes. Steps need resources, but do not consume them."""
 _MOST_ERRORS = 10
 """A chain fails if Dask has reported this many errors before its start."""
 _AGAIN_S = 0.02
@@ -340,6 +341,14 @@ class DaskPool:
             + '. Discard them with cluster.release_results(), or run with keep="returned"'
         )
 
+    def in_use(self, worker: WorkerHandle) -> tuple[Resource, ...]:
+        """Return the amounts that the steps of this cluster hold on a worker."""
+        stock = Stock(units_in(worker.spec.resources))
+        for task in self._submitted.values() if stock.offered and worker.running else ():
+            if task.worker is worker:
+                stock.take(units_in(task.resources))
+        return stock.in_use
+
     # --- submitting ---
 
     def _enqueue(self, task: Task) -> None:
@@ -391,13 +400,14 @@ class DaskPool:
             submitted = connection.submit(
                 [*graph.values()],
                 key=keys,
-                resources=dict.fromkeys(resources, _SHARE) or None,
+                resources=for_task(resources) or None,
                 workers=list(near or workers) or None,
                 allow_other_workers=bool(near),
                 priority=int(priority),
             )
             for task, key, future in zip(graph, keys, submitted, strict=True):
                 task.key, task.future, task.addresses, self._submitted[key[2]] = key, future, workers, task
+                task.resources = resources
                 task.watcher = self._node.background.spawn(self._watch(key[2], future))
                 if (batch := task.chain.batch) is not None and len(task.items) < len(batch.keys):
                     connection.tell(internals.DROP, tasks=[(key, [*{*batch.keys} - task.items.keys()], False)])
@@ -550,7 +560,9 @@ class DaskPool:
         task.avoids = False
         if names is None and not any(w.problem_with(functions) or w.backlog for w in workers):
             return resources, ()
-        suitable = [w for w in workers if resources <= w.spec.resources and (names is None or w.spec.name in names)]
+        suitable = [
+            w for w in workers if covers(w.spec.resources, resources) and (names is None or w.spec.name in names)
+        ]
         problems = {worker: why for worker in suitable if (why := worker.problem_with(functions))}
         if self._try_again(task, problems, is_needed=len(problems) == len(suitable)):
             return self._where(task)

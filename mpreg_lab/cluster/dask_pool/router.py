@@ -14,6 +14,7 @@ from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.plan import DEFINE
 from mpreg_lab.workflow.scheduling.batch_sizes import can_be_batched
 from mpreg_lab.workflow.steps.names import functions_among
+from mpreg_lab.workflow.steps.resources import UNITS_IN_ONE, amount_text, covers, enough_for, split, units_in
 
 _AHEAD, _AHEAD_PER_SLOT, _AHEAD_PER_S = 32, 4, 100
 """How many steps of one kind Dask has at most: in any case, for each slot, and for each second that the last one took.
@@ -50,6 +51,9 @@ class PoolRouter(Router):
 
     def update(self, member: Member) -> None:
         """Ignore nodes that join the entry node, because steps only run on Dask."""
+
+    def _count_amounts_of(self, member: Member) -> None:
+        """Count nothing, because Dask does."""
 
     def set_workers(
         self,
@@ -108,7 +112,9 @@ class PoolRouter(Router):
 
     def _accept(self, step: Step) -> None:
         # A step that was accepted waits for a worker. `wait_for` limits that time if there are other workers.
-        if (step.wait_for_s is not None or step.function not in self._functions) and not self.capable(step):
+        # An amount that none of them has is more likely a mistake than meant for a worker that is yet to come.
+        may_fail = step.wait_for_s is not None or step.function not in self._functions or units_in(step.resources)
+        if may_fail and not self.capable(step):
             raise self.explain(step)
         self._first = step.function, step.resources, step.node
 
@@ -136,7 +142,8 @@ class PoolRouter(Router):
             return False
         if step.function in self._on_named and step.function != function:
             return False
-        return self._resources(step.function, step.resources) <= self._resources(function, resources)
+        own, of_first = self._resources(step.function, step.resources), self._resources(function, resources)
+        return own <= of_first and units_in(own) == units_in(of_first)  # A task holds its amounts to its end.
 
     def _resources(self, function: FunctionName, of_step: frozenset[Resource]) -> frozenset[Resource]:
         info = self._functions.get(function)
@@ -176,12 +183,14 @@ class PoolRouter(Router):
 
     def explain(self, step: Step) -> RoutingError:
         needed = sorted(self._resources(step.function, step.resources) - functions_among(step.resources).keys())
-        if step.function not in self._functions or any(set(needed) <= n.resources for n in self._nodes.values()):
+        if step.function not in self._functions or any(covers(n.resources, needed) for n in self._nodes.values()):
             return super().explain(step)
         having = "; ".join(
             f"{name}: {', '.join(self._nodes[name].member.resources) or 'none'}" for name in self._present
         )
-        flag = " ".join(f"{name}=1" for name in needed)
+        flag = " ".join(
+            f"{name}={amount_text(units or UNITS_IN_ONE)}" for name, units in map(split, enough_for(needed))
+        )
         return RoutingError(
             f"step {step.name!r}: no worker can run {function_in_words(step)} with the resources {needed}. "
             f"They hold: {having}. "

@@ -10,7 +10,7 @@ from typing import Any
 
 from mpreg_lab.node.execution.calls import Report
 from mpreg_lab.protocol.messages import Call, Chain, Outcome
-from mpreg_lab.types import RunId, StepName
+from mpreg_lab.types import Resource, RunId, StepName
 from mpreg_lab.values.inspection.libraries import unimportable
 from mpreg_lab.values.payload import Payload
 
@@ -70,6 +70,7 @@ class Task:
         hits: The cached results that it has reported. Its next calls can still ask for them.
         key: That of its present task in Dask. Empty: it has none.
         addresses: The workers that this task is restricted to. Empty: any.
+        resources: Those that this task has asked for.
         avoids: Whether it is restricted only because other workers could not run it.
         worker: The worker that has claimed it.
         ended_on: The address of a worker whose child has ended while this task waited for its claim there.
@@ -91,6 +92,7 @@ class Task:
     marked: dict[int, Call] = field(default_factory=dict)
     parts: dict[int, list[Upload]] = field(default_factory=dict)
     hits: tuple[Payload, ...] = ()
+    resources: frozenset[Resource] = frozenset()
     avoids: bool = False
     key: tuple[Any, ...] = ()
     addresses: tuple[str, ...] = ()

@@ -90,6 +90,7 @@ class PoolWatch(StatusWatch):
             functions=tuple(FunctionStatus(info.name, info.signature) for info in member.functions),
             slots=member.slots,
             running=worker.running,
+            in_use=self._launcher.pool.in_use(worker),
             ended=worker.ended,
             memory_bytes=usage.results_bytes if is_here else usage.memory_bytes,
             memory_limit_bytes=0 if is_here else usage.memory_limit_bytes,

@@ -24,6 +24,7 @@ from mpreg_lab.notebook.dask_clients import is_of_dask
 from mpreg_lab.notebook.settings import SETTINGS
 from mpreg_lab.protocol.messages import FunctionInfo, Member, ParameterKind
 from mpreg_lab.view.cluster_status import Life
+from mpreg_lab.workflow.steps.resources import split
 from mpreg_lab.workflow.steps.step_options import CELL_OPTIONS, STEP_OPTIONS, option_name, signature
 
 from .commands import COMMANDS
@@ -90,7 +91,7 @@ class KnownNames:
 
     @property
     def resources(self) -> Sequence[str]:
-        return list(dict.fromkeys(resource for member in self.members for resource in member.resources))
+        return list(dict.fromkeys(split(each)[0] for member in self.members for each in member.resources))
 
     @property
     def nodes(self) -> Sequence[str]:

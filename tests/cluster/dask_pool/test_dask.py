@@ -254,6 +254,26 @@ def test_a_run_that_takes_too_long_is_cancelled(here):
         free.set()
 
 
+def test_dask_counts_amounts_exactly_and_labels_take_nothing(here):
+    here.add("gpu-1", {"gpu": 1, "ssd": None}, slots=12)
+    all_there, free = threading.Barrier(12), threading.Event()
+    here.register(lambda: all_there.wait(30) < 12 and free.wait(30), name="meet")
+    try:
+        futures = [here.options(resources=each).submit("meet") for each in [{"gpu": 0.1}] * 10 + [["gpu", "ssd"]]]
+        all_there.wait(30)
+        whole = here.options(resources={"gpu": 1}).submit("echo", 1)
+
+        until(lambda: ("gpu:1",) in [node.in_use for node in here.status().nodes])
+        assert here.nodes["gpu-1"].resources == ("gpu:1", "ssd")
+        with pytest.raises(RoutingError, match=r"gpu=1\.5"):
+            here.options(resources={"gpu": 1.5}).submit("echo", 1).result()
+        assert not whole.done()
+    finally:
+        free.set()
+
+    assert [future.result() for future in (*futures, whole)] == [True] * 11 + [1]
+
+
 def test_an_existing_scheduler_is_used_and_left_running():
     with (
         distributed.LocalCluster(
@@ -261,7 +281,7 @@ def test_an_existing_scheduler_is_used_and_left_running():
         ) as theirs,
     ):
         with DaskCluster(theirs) as cluster:
-            assert [member.resources for member in cluster.nodes.values()] == [("gpu",)]
+            assert [member.resources for member in cluster.nodes.values()] == [("gpu:1",)]
             assert cluster.call("echo", 1) == 1
         with distributed.Client(theirs, set_as_default=False) as client:
             assert client.submit(sum, [1, 2]).result() == 3

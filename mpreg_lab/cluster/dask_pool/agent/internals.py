@@ -215,9 +215,9 @@ def _session_of(task: Any) -> Any:
     return task.key[1:2] if isinstance(task.key, tuple) else None
 
 
-def _described(worker: Any) -> tuple[str, str, int, list[str]]:
-    held = [name for name, amount in (worker.resources or {}).items() if amount > 0]
-    return worker.address, str(worker.name), worker.nthreads, sorted(held)
+def _described(worker: Any) -> tuple[str, str, int, dict[str, float]]:
+    held = {name: float(amount) for name, amount in (worker.resources or {}).items() if amount > 0}
+    return worker.address, str(worker.name), worker.nthreads, held
 
 
 def _remove_handlers(server: Any) -> None:
