@@ -93,8 +93,20 @@ def simulated_causes(seed: int) -> Iterator[Plant]:
         kind, step = service.kind, service.planted
         cause = f"node n{step}-0" if kind.endswith("node") else f"{kind} s{step}"
         yield Plant(f"{kind}, in a pipeline", partial(planted.measured, service), (cause,))
-    for plants in (_pools, _odd_nodes, _drifts, _pairs):
+    for plants in (_amounts, _pools, _odd_nodes, _drifts, _pairs):
         yield from plants(seed, Random(f"{seed} {plants.__name__}"))
+
+
+def _amounts(seed: int, chance: Random) -> Iterator[Plant]:
+    seconds = partial(varying, chance.uniform(0.03, 0.1), 0.3)
+    for name, offered, needed, slots, cause in [
+        ("an exhausted amount", chance.randint(1, 2), chance.choice((0.5, 1)), 16, "amount"),
+        ("an amount with an unusable rest", 16, chance.choice((6, 9)), 8, "amount"),
+        ("slots, with an amount to spare", 2, 0.1, 2, "slots"),
+    ]:
+        bench = Bench(seed, slots, {"a": [], "b": {"vram": offered}})
+        test = bench.test(sleeping(seconds), step={"resources": {"vram": needed}}, callers=(1, 16), seconds=3)
+        yield Plant(name, test, (f"{cause} f",))
 
 
 def _pools(seed: int, chance: Random) -> Iterator[Plant]:

@@ -36,6 +36,7 @@ from .generator import LoadTest
 from .plan import WARM_UP_S, LoadPlan, Rates, load_plan
 from .requests import Args, Kwargs, Rebuilt, Sender, Varied, Work, tasks_of
 from .result import LoadResult
+from .shared_state import refuse_copied_state
 from .statistics import Measurement
 
 Show = Callable[[LoadTest], Callable[[LoadResult], object]]
@@ -97,7 +98,7 @@ def load_test(
             the test has the same load.
 
     Raises:
-        InvalidLoadError: If an argument is invalid. Nothing was sent.
+        InvalidLoadError: If an argument is invalid, or the requests cannot share a counter. Nothing was sent.
         RoutingError: If no node can run the work.
         LoadTestError: If a level misses a limit, the work only fails, or a fault could not happen. Its `load` is the
             result. An exception of `args` or `kwargs` has that attribute too.
@@ -206,6 +207,7 @@ def prepare(
         elif each:
             kwargs = partial(_with_turn, kwargs or {}, turns)
         own_name, task_for = tasks_of(cluster.submitter, work, args, kwargs)
+        refuse_copied_state(cluster, work)
         script = _script(cluster, faults)
         if script and plan.searches:
             raise InvalidLoadError("a search needs the same cluster for each probe. Give a rate, or no faults")

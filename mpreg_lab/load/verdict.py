@@ -456,7 +456,7 @@ class _Judge:
     def _doubt(self, found: Bottleneck) -> Bottleneck | None:
         """Withdraw a cause whose evidence is a time that a busy machine may have stretched."""
         machine, total = self._account.machine, self._sum(self._steps)
-        if machine is None or found.cause not in ("slots", "function", "lock", "loop", "drift", "link", "node"):
+        if machine is None or found.cause in ("limit", "rate", "retries", "gil", "processors", "generator", "none"):
             return None
         is_stretched = _computes(total) and total.ran_s >= _STRETCHED * max(total.cpu_s, self._account.elapsed_s)
         if is_stretched and (machine.gil_share or 0.0) >= _DOMINATES and found.cause != "loop" and not self._down:
@@ -465,7 +465,7 @@ class _Judge:
                 "stalled. Repeat the test on a quiet machine, or with --processes."
             )
         blamed_s = found.share * (self._total_s - self._parts.queued_s * (found.cause != "loop"))
-        if found.cause == "slots" or self._down or blamed_s < _DISTANT_S * self._account.requests:
+        if found.cause in ("slots", "amount") or self._down or blamed_s < _DISTANT_S * self._account.requests:
             return None
         if self._ready_s >= _DOMINATES * blamed_s:
             return _unknown(

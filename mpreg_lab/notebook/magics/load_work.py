@@ -13,6 +13,7 @@ from types import CodeType
 from typing import Any, Self
 
 from mpreg_lab import terminal
+from mpreg_lab.cells.reading.carried_state import CarriedState
 from mpreg_lab.errors import InvalidLoadError, MagicError, MpregError, NotationError
 from mpreg_lab.load.each import Turns
 from mpreg_lab.load.plan import LoadPlan
@@ -160,7 +161,7 @@ class Executions:
         """Raise MagicError if a step would take its value from a copy, which is the same in all requests."""
         parts = (part for node in built.read.draft.nodes_in_notebook() for part in ast.walk(node))
         here = {(part.lineno, part.id) for part in parts if isinstance(part, ast.Name)}
-        own = set(self._varied)
+        own, inside = set(self._varied), CarriedState()
         for index, statement in enumerate(self._statements):
             is_unused = statement is self._statements[-1] and only_takes(statement, self._variables)
             if is_unused or statement in self._first or isinstance(statement, _DEFINITIONS):
@@ -172,6 +173,16 @@ class Executions:
                     raise MagicError(
                         f"{MAGIC}: in line {statement.lineno}, each request would have the same copy of {name!r}. "
                         "Take the value in a line of its own, as in `key = next(ids)`, or give values with --each"
+                    )
+            copied = {name for name in names_in(statement) if not any((line, name) in here for line in lines)} - own
+            inside.read_statement(statement, {name: self._variables[name] for name in copied & self._variables.keys()})
+            for state in inside.found().values():
+                # Functions often add to a list that they are given, and the cell does not mean to keep that.
+                if state.variable and state.function and state.kind != "grows":
+                    raise MagicError(
+                        f"{MAGIC}: in line {statement.lineno}, each request would have the same copy of "
+                        f"{state.variable!r}, so {state.function}() would repeat its values of {state.name}. Take the "
+                        "value in a line of its own, as in `key = next(ids)`, or give values with --each"
                     )
             own |= targets
 

@@ -19,6 +19,7 @@ from scripts.notebooks import METADATA, execute
 from tests.notebook.magics.test_magics import run
 from tests.notebook.magics.test_magics import shell as shell
 from tests.support.environments import ROOT
+from tests.support.waiting import until
 
 SET_UP = """
 %mpreg start front=cpu back=gpu
@@ -285,9 +286,11 @@ def test_no_advice_names_an_option_of_workflow_cells(shell, names):
 
 def test_options_are_read_as_people_write_them(shell, names):
     faults = '--faults "at 0s kill back" --faults "at 1 min kill front"'
+    # The first request precedes the faults. The others wait for the kill, so the test cannot end before it.
+    names["killed"] = lambda: bool(names["seen"] and until(lambda: names["cluster"].faults.log))
 
     error, _ = attempt(
-        shell, f"{LOAD} --callers 1,2, 4 --seconds 200ms {faults} --expect P95 < 60 s\npredict(1) | retries(3)"
+        shell, f"{LOAD} --callers 1,2, 4 --seconds 200ms {faults} --expect P95 < 60 s\npredict(killed()) | retries(3)"
     )
 
     assert error is None
