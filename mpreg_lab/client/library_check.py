@@ -17,7 +17,7 @@ from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.parts import Parts, variables_of
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.distributions import differing_distribution, requirements_for
 from mpreg_lab.values.inspection.libraries import is_of_library, would_be_library
 from mpreg_lab.view.formats.style import listed
 from mpreg_lab.workflow.model import Ref, Step, substitute
@@ -168,11 +168,13 @@ def libraries_to_compare(parts: Parts) -> set[str]:
 
 
 async def versions_here(libraries: Collection[str]) -> dict[str, str]:
-    """Return the version of each library in this process. Empty: unknown."""
-    return await asyncio.to_thread(lambda: {name: version_of(name) for name in libraries})
+    """Return the distributions of each library in this process. Empty: unknown."""
+    return await asyncio.to_thread(lambda: {name: requirements_for(name) for name in libraries})
 
 
 def other_version(library: str, theirs: str, ours: str) -> str:
     """Return the warning about a node or worker, without its name. Empty: the versions are equal, or one is unknown."""
-    differs = ours and theirs and theirs != ours
-    return f"has {library} {theirs}, and the notebook has {ours}. Install one version on both" if differs else ""
+    if (found := differing_distribution(library, theirs, ours)) is None:
+        return ""
+    name, there, here = found
+    return f"has {name} {there}, and the notebook has {here}. Install one version on both"

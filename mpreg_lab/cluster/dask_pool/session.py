@@ -57,7 +57,7 @@ from mpreg_lab.protocol.messages import (
 from mpreg_lab.support.loop_thread import LoopThread, node_loops
 from mpreg_lab.types import NodeName, RunId, StepName
 from mpreg_lab.values.deferred import Deferred
-from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.distributions import requirements_for
 from mpreg_lab.values.payload import Packed, Payload
 from mpreg_lab.workflow.model import Ref, follow
 
@@ -550,10 +550,10 @@ class Session:
         return [*map(bytes, stored(Payload(copy)))]
 
     async def _order_versions(self, libraries: Sequence[str]) -> list[str | None]:
-        """Return the version of each library. None: it is not installed."""
+        """Return the distributions of each library. None: it is not installed."""
 
         def version(name: str) -> str | None:
-            return version_of(name) if name in sys.modules or importlib.util.find_spec(name) else None
+            return requirements_for(name) if name in sys.modules or importlib.util.find_spec(name) else None
 
         return await asyncio.to_thread(lambda: [version(name) for name in libraries])
 

@@ -9,7 +9,7 @@ from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
 from mpreg_lab.protocol.messages import ListVersions, VersionsListed
 from mpreg_lab.types import NodeName
-from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.distributions import requirements_for
 
 from .cluster_peers import ClusterPeers
 
@@ -20,7 +20,7 @@ async def list_versions(message: ListVersions, peers: ClusterPeers) -> VersionsL
 
     async def ask(node: NodeName) -> None:
         if node == peers.itself.name:
-            found[node] = await asyncio.to_thread(lambda: {name: version_of(name) for name in message.libraries})
+            found[node] = await asyncio.to_thread(lambda: {name: requirements_for(name) for name in message.libraries})
             return
         with suppress(MpregError):
             reply = await peers.ask(node, ListVersions(runtime.token_hex(8), message.libraries, (node,)))

@@ -33,13 +33,36 @@ def version_of(package: str) -> str:
         return sys.version
     if package == _PACKAGE:
         return "0.1.0"  # An upgrade keeps cached results. Keys have a format number for changes that affect them.
+    return " ".join(sorted({*_versions_by_distribution(package).values()}))
+
+
+@functools.cache
+def requirements_for(package: str) -> str:
+    """Return the distributions of a library as in `protobuf==6.1 google-auth==2.0`, for `differing_distribution`."""
+    return " ".join([f"{name}{_INSTALLED}{version}" for name, version in _versions_by_distribution(package).items()])
+
+
+def differing_distribution(package: str, theirs: str, ours: str) -> tuple[str, str, str] | None:
+    """Compare two results of `requirements_for`. Return a name with their version and ours. None: none differs.
+
+    Of a package with several distributions, only those count that both sides have. A single one can have two names, as
+    `opencv-python` and `opencv-python-headless`.
+    """
+    there, here = (dict(re.findall(rf"(\S+){_INSTALLED}(\S+)", each)) for each in (theirs, ours))
+    if len(there) == len(here) == 1:
+        there, here = ({package: each.popitem()[1]} for each in (there, here))
+    differing = [name for name in sorted(there.keys() & here.keys()) if there[name] != here[name]]
+    return (differing[0], there[differing[0]], here[differing[0]]) if differing else None
+
+
+def _versions_by_distribution(package: str) -> dict[str, str]:
     from importlib import metadata  # The import takes 20 ms, and only the cache needs it.
 
-    versions = set()
+    versions = {}
     for name in distributions_of(package):
         with suppress(metadata.PackageNotFoundError):  # Its folder has another name, or it was just removed.
-            versions.add(metadata.version(name))
-    return " ".join(sorted(versions))
+            versions[name] = metadata.version(name)
+    return versions
 
 
 def installation_of(packages: Collection[str]) -> str:

@@ -8,7 +8,7 @@ import numpy as np
 import pytest
 
 from mpreg_lab import Client, LocalCluster, Step, Workflow
-from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.distributions import requirements_for, version_of
 from tests.cluster.remote.terminal import terminal_node
 from tests.notebook.magics.test_connect import Cells, cells, shell  # noqa: F401
 from tests.support.waiting import until
@@ -38,6 +38,7 @@ def meters(tmp_path_factory):
         yield importlib.import_module("meters")
     del sys.modules["meters"]
     version_of.cache_clear()
+    requirements_for.cache_clear()
 
 
 @pytest.fixture(scope="module")

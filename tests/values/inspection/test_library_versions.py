@@ -6,7 +6,7 @@ from importlib.machinery import PathFinder
 
 import pytest
 
-from mpreg_lab.values.inspection.distributions import version_of
+from mpreg_lab.values.inspection.distributions import differing_distribution, requirements_for, version_of
 from mpreg_lab.values.inspection.libraries import is_library, would_be_library
 
 
@@ -14,6 +14,26 @@ def test_a_library_that_is_found_twice_has_the_same_version(monkeypatch):
     monkeypatch.setattr(sys, "meta_path", [*sys.meta_path, PathFinder])
 
     assert version_of.__wrapped__("PIL") == metadata.version("pillow")
+
+
+def test_of_a_shared_package_only_the_distributions_on_both_sides_are_compared(tmp_path, monkeypatch):
+    for name, version in [("spaced_a", "6.0"), ("spaced_b", "6.0.5")]:
+        (info := tmp_path / f"{name}-{version}.dist-info").mkdir()
+        (info / "METADATA").write_text(f"Name: {name}\nVersion: {version}\n")
+        (info / "RECORD").write_text(f"spaced/{name}.py,,\n")
+    monkeypatch.syspath_prepend(tmp_path)
+    ours = requirements_for.__wrapped__("spaced")
+
+    for theirs, expected in [
+        (ours, None),
+        ("", None),
+        ("spaced-b==6.0.5", None),
+        ("spaced-a==6.0 spaced-c==1", None),
+        ("spaced-a==6.0.5 spaced-b==6.0", ("spaced-a", "6.0.5", "6.0")),
+        ("spaced-b==7", ("spaced-b", "7", "6.0.5")),
+    ]:
+        assert differing_distribution("spaced", theirs, ours) == expected, theirs
+    assert differing_distribution("cv2", "opencv-python==4", "opencv-python-headless==5") == ("cv2", "4", "5")
 
 
 def test_what_an_installer_has_recorded_is_a_library_in_any_folder(tmp_path, monkeypatch):
