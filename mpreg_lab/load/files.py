@@ -13,7 +13,6 @@ from typing import Any, Literal
 
 import msgspec
 
-from mpreg_lab.support.files import decode
 from mpreg_lab.view.formats.values import encodable
 from mpreg_lab.view.reports import files as run_files
 from mpreg_lab.workflow.record import RunRecord
@@ -88,8 +87,8 @@ def _plain(value: Any, mask: Mask, key: str = "") -> Any:
 def is_load_test(data: bytes) -> bool:
     """Return whether a file is meant as a load test, even if it is damaged."""
     try:
-        found = msgspec.json.decode(decode(data), type=dict[str, msgspec.Raw])
-        return "format" in found and msgspec.json.decode(found["format"]) == FORMAT
+        found = json.loads(data)  # Unlike msgspec, it reads UTF-16 and byte order marks.
+        return isinstance(found, dict) and found.get("format") == FORMAT
     except ValueError, RecursionError:
         return FORMAT.encode() in data.replace(b"\0", b"")
 
