@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
+from mpreg_lab.types import Resource as ResourceName
 from mpreg_lab.workflow.steps.resources import covers, units_in
 
 from .account import Account, NodeFacts, StepAccount, Times
@@ -63,7 +64,7 @@ def resources_of(account: Account) -> Iterator[Resource]:
 
 def _amounts(account: Account, pools: dict[str, list[NodeFacts]]) -> Iterator[Resource]:
     """Yield the amounts of each resource on the nodes that count it."""
-    groups: dict[tuple[str, tuple[NodeFacts, ...]], dict[str, int]] = {}
+    groups: dict[tuple[ResourceName, tuple[NodeFacts, ...]], dict[str, int]] = {}
     for name, step in account.steps.items():
         for resource, units in units_in(step.demands.resources).items():
             if pools[name] and all(resource in units_in(node.resources) for node in pools[name]):

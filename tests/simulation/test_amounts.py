@@ -314,6 +314,27 @@ def test_a_step_that_waits_for_a_call_of_its_own_keeps_its_amount_and_the_call_p
     simulate(scenario)
 
 
+def test_a_call_says_that_the_step_which_waits_for_it_holds_the_amount():
+    def scenario(simulation: Simulation) -> None:
+        with launched({"a": {"gpu": 1}}) as cluster:
+            children = []
+
+            def parent() -> None:
+                children.append(cluster.submit(Workflow([step("child", gpu="1")])))
+                children[0].wait()
+
+            cluster.register(parent, resources={"gpu": 1})
+
+            run = cluster.submit(Workflow([Step("p", "parent")]))
+            simulation.sleep(1.0)
+
+            assert "held by a waiting step" in children[0].record.steps["child"].waits_for
+            run.cancel()
+            simulation.sleep(5.0)
+
+    simulate(scenario)
+
+
 def test_a_request_that_no_node_can_meet_fails_at_once_and_names_the_largest_offer():
     def scenario(simulation: Simulation) -> None:
         with launched({"a": {"gpu": 1}, "b": {"gpu": 2}}) as cluster:

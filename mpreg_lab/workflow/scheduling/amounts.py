@@ -134,7 +134,7 @@ class Request:
         self.demand = demand
         self.asked: dict[NodeName, Units] = {}
         self._stocks, self._needs = amounts.stocks, needs
-        self._lacking: Resource | None = None
+        self._lacking = ""
         self._has_room = False
         self._earlier: list[Needs] = []
         for other, claim in amounts.claims.items():
@@ -144,7 +144,7 @@ class Request:
 
     @property
     def reason(self) -> str:
-        return "" if self._has_room or self._lacking is None else f"a free amount: {self._lacking}"
+        return "" if self._has_room or not self._lacking else f"a free amount: {self._lacking}"
 
     def is_refused_by(self, node: NodeName) -> bool:
         """Return whether a node has too little left."""
@@ -153,6 +153,8 @@ class Request:
             earlier = [needs[node] for needs in self._earlier if node in needs]
             if (name := self._stocks[node].lacks(units, earlier)) is not None:
                 self._lacking = joined(name, units[name])
+                if any(name in hold.units for hold in self._stocks[node].waiting):  # They may wait for this step.
+                    self._lacking += ", held by a waiting step"
                 return True
         self._has_room = True
         return False
