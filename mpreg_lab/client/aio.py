@@ -318,7 +318,7 @@ class AsyncClient:
             self.check_assigned(context, (step,))
         elif context.is_bare:  # With thousands of calls in progress, the garbage collector visits each context.
             context = self._bare_context = self._bare_context or context
-        call = SentCall(step, arguments, context.settings if is_trusted else "", self)
+        call = SentCall(step, arguments, context.settings if is_trusted else "", self._new_run, self._cancel)
         contexts[call.id] = context
         started.append(call)
         self._session.send_call(call)

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextvars import Context
 from functools import partial
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from mpreg_lab import runtime
 from mpreg_lab.engine.settings.caller_context import contexts
@@ -19,9 +20,6 @@ from mpreg_lab.workflow.plan import Plan, plan_of, shape_of
 from mpreg_lab.workflow.record import RecordChanges, RunRecord
 
 from .runs.run import Run
-
-if TYPE_CHECKING:
-    from .aio import AsyncClient
 
 _SEE_RUN = CallReturned(0, 1, 0.0, 0.0, 0.0)
 """The answer of a call whose outcome is that of its run."""
@@ -40,6 +38,7 @@ class SentCall(SingleCall):
     Args:
         step: The call. It has no references.
         arguments: `(args, kwargs)`, already pickled.
+        new_run: Returns a run with this id and this plan.
 
     Attributes:
         is_sent: Whether its Submit has left.
@@ -47,15 +46,22 @@ class SentCall(SingleCall):
         run: None until `as_run` has been called.
     """
 
-    def __init__(self, step: Step, arguments: Payload, settings: str, client: AsyncClient) -> None:
-        super().__init__(RunId(runtime.token_hex(16)), step, client._cancel)
+    def __init__(
+        self,
+        step: Step,
+        arguments: Payload,
+        settings: str,
+        new_run: Callable[[RunId, Plan], Run],
+        cancel: Callable[[RunId], object],
+    ) -> None:
+        super().__init__(RunId(runtime.token_hex(16)), step, cancel)
         self.is_sent = False
         self.result_bytes = 0
         self.run: Run | None = None
         self._changes: RecordChanges | Answered | None = None
         self._arguments = arguments
         self._settings = settings
-        self._client = client
+        self._new_run = new_run
         self._user_line = user_line()
 
     def end(self, answer: Answer) -> None:
@@ -110,7 +116,7 @@ class SentCall(SingleCall):
     def as_run(self) -> Run:
         """Build the run that the call is from now on."""
         # In an empty context, because the current one is not that of the caller, and may belong to a step.
-        run = self.run = Context().run(self._client._new_run, self.id, plan_of_call(self.step))
+        run = self.run = Context().run(self._new_run, self.id, plan_of_call(self.step))
         run._user_line = self._user_line
         run.at_end(partial(self.end, _SEE_RUN))
         return run

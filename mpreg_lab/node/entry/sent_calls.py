@@ -184,7 +184,7 @@ class SentCalls:
         return True
 
     def _has_only_result(self, call: PendingCall, node: NodeName, outcome: CallReturned) -> bool:
-        had_link = node == self._sender.name or self._sender.open_since_s(node) <= call.sent_s
+        had_link = node == self._sender.name or float(self._sender.open_since_s(node)) <= call.sent_s
         return outcome.value is not None and not outcome.printed and had_link
 
     def _end(self, call: PendingCall, node: NodeName, outcome: CallReturned) -> None:
