@@ -66,7 +66,7 @@ def changes_of(answer: PlainAnswer, nodes: tuple[NodeName, ...]) -> RecordChange
     return RecordChanges(0, 1, {0: row}, RunStatus.DONE, answer.duration_s, answer.duration_s, nodes, ())
 
 
-class Answered(msgspec.Struct, frozen=True, gc=False):
+class Answered(msgspec.Struct, frozen=True):
     """An answer, with what its RunDone needs besides."""
 
     answer: PlainAnswer
