@@ -18,7 +18,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from mpreg_lab import LoadResult, LocalCluster, Ref, Step, Workflow, current_step, load_test, runtime
+from mpreg_lab import AsyncClient, LoadResult, LocalCluster, Ref, Step, Workflow, current_step, load_test, runtime
 from mpreg_lab.errors import LoadTestError
 from mpreg_lab.system.machine import usable_processors
 from mpreg_lab.testing.faults import Delay
@@ -295,5 +295,21 @@ def real_capacities(seed: int) -> Iterator[Plant]:
         (0.25, chance.randint(8, 12), {}),
     ]:
         name = f"{1e3 * seconds:g} ms, steady" + ", in a process" * bool(options)
-        test = Bench(None, slots, 1, options).test(partial(time.sleep, seconds), rate="auto")
-        yield Plant(name, test, capacity=slots / seconds)
+        with LocalCluster(1, slots=slots, **options) as cluster:
+            cluster.register(function := partial(time.sleep, seconds), name="f")
+            capacity = asyncio.run(_saturated_per_s(cluster.url, 4 * slots, round(0.5 / seconds)))
+        yield Plant(name, Bench(None, slots, 1, options).test(function, rate="auto"), capacity=capacity)
+
+
+async def _saturated_per_s(url: str, callers: int, calls: int) -> float:
+    """Return the throughput of full slots. It is below slots / seconds, because passing a call takes a slot too."""
+
+    async def caller() -> None:
+        for _ in range(calls):
+            await client.call("f")
+
+    async with AsyncClient(url) as client:
+        await client.call("f")
+        began_s = time.perf_counter()
+        await asyncio.gather(*(caller() for _ in range(callers)))
+        return callers * calls / (time.perf_counter() - began_s)
