@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import functools
 import hashlib
+import logging
 import sys
 from collections.abc import Callable, Collection, Hashable, Sequence
 from contextlib import AsyncExitStack, suppress
@@ -226,8 +227,18 @@ class Connection:
     async def _close_client(self) -> None:
         if self.client.status == "running":
             self.client.unsubscribe_topic(self.session)
-        with suppress(OSError, TimeoutError):
-            await asyncio.wait_for(self.client.close(), _CLOSE_S)
+
+        def is_news(record: logging.LogRecord) -> bool:
+            """If the user has closed the scheduler, Dask logs the end of our attempts to reconnect as an error."""
+            return not str(record.msg).startswith("Failed to reconnect")
+
+        logger = logging.getLogger("distributed.client")
+        logger.addFilter(is_news)
+        try:
+            with suppress(OSError, TimeoutError):
+                await asyncio.wait_for(self.client.close(), _CLOSE_S)
+        finally:
+            logger.removeFilter(is_news)
 
     @property
     def is_lost(self) -> bool:
