@@ -1,4 +1,4 @@
-"""Keeps SIGINT from the worker processes of joblib and Dask, where Polars and other libraries would act on it.
+"""Keeps SIGINT from the worker processes of joblib, where Polars and other libraries would act on it.
 
 Each worker imports this module, so it must import little.
 """
@@ -14,9 +14,6 @@ from typing import Any
 from mpreg_lab.system import interrupts
 
 from .patches import Patch
-
-PRELOAD = f"from {__name__} import shield_worker; shield_worker()"
-"""A script for the option `preload` of Dask."""
 
 
 @functools.cache

@@ -18,13 +18,36 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
 if sys.platform == "win32":
-    SURVIVE_START = "import signal"
+    SURVIVE_START = SHIELD = "import signal"
 else:
     SURVIVE_START = (
         "import signal; signal.signal(signal.SIGINT, lambda *_: None); signal.siginterrupt(signal.SIGINT, False); "
         "signal.signal(signal.SIGURG, signal.default_int_handler)"
     )
     """`survive` as source code. `children.interrupt_start` works until `end_start`, and ends no other process."""
+    SHIELD = """
+import functools, os, signal, subprocess
+
+def with_signal(original):
+    @functools.wraps(original)
+    def start(*args, **options):
+        if hasattr(signal, "sigtimedwait"):
+            signal.sigtimedwait([signal.SIGINT], 0)
+        before = signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT])
+        try:
+            return original(*args, **options)
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+    return start
+
+signal.signal(signal.SIGINT, lambda *_: None)
+signal.siginterrupt(signal.SIGINT, False)
+os.register_at_fork(after_in_child=lambda: signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGINT]))
+subprocess.Popen.__init__ = with_signal(subprocess.Popen.__init__)
+os.system = with_signal(os.system)
+os.system.__module__ = "os"
+"""
+    """`shield_worker` as source code, for a worker of Dask, which does not import this package."""
 
 RETURN_CODES = () if sys.platform == "win32" else (-signal.SIGINT, 128 + signal.SIGINT)
 """Those of a program that the signal has ended, and of a shell that reports it."""

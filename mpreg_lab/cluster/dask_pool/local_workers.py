@@ -18,7 +18,6 @@ from mpreg_lab.cluster.node_start import MATPLOTLIB_BACKEND, abandon, late_start
 from mpreg_lab.cluster.spec import NodeSpec
 from mpreg_lab.errors import ClusterError
 from mpreg_lab.support.patches import Patch, Patches
-from mpreg_lab.support.worker_interrupts import PRELOAD
 from mpreg_lab.system import interrupts
 from mpreg_lab.system import processes as system
 from mpreg_lab.system.bare_children import without_debugger
@@ -178,7 +177,7 @@ class _Nanny(LocalNanny):
     def __init__(self, *args: Any, limit_s: float, **options: Any) -> None:
         super().__init__(*args, **options)
         self._limit_s = limit_s
-        self.preload = [*([self.preload] if isinstance(self.preload, str) else self.preload), PRELOAD]
+        self.preload = [*([self.preload] if isinstance(self.preload, str) else self.preload), interrupts.SHIELD]
         if self.preload_argv and not isinstance(self.preload_argv[0], str):  # Each script has its own arguments.
             self.preload_argv = [*self.preload_argv, []]
 
