@@ -49,6 +49,7 @@ class LoggedCell:
         of_workflows: The variables that runs of workflow cells have assigned meanwhile.
         record: The graph of its lines, if it has one.
         files: What its cached loops have read.
+        request_code: For a load test, Python code that uses the same names as its options and its requests.
     """
 
     text: str
@@ -62,6 +63,7 @@ class LoggedCell:
     of_workflows: set[str] = field(default_factory=set)
     record: RunRecord | None = None
     files: ReadFiles | None = None
+    request_code: str | None = None
 
 
 class CellLog:

@@ -397,6 +397,10 @@ class CellNames:
             self._note_origins(source, replaced)
             return replaced
         self._unassigned |= dict.fromkeys([*outcome.values, *outcome.results], source)
+        record = source.cell.execution.cell.record if source.run is None else source.run.record
+        is_withdrawn = source.run is not None and bool(source.run._withdrawn)
+        if (record is not None and record.status is not RunStatus.DONE) or is_withdrawn:
+            return set()  # Its error matters more, and the new values may not exist.
         if hidden := [name for name in outcome.names if self._has_other_value(name, source)]:
             remedy = self._remedy(hidden[0], source)
             # The variable of a loop is rarely used below it, and the results of this cell are right in any case.

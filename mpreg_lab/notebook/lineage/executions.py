@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Collection, Hashable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from mpreg_lab.cells.reading.passed_names import Kind, PassedNames, Write
+from mpreg_lab.cells.reading.passed_names import SEED, Kind, PassedNames, Write
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.notebook.kernel.current_cell import Request
 from mpreg_lab.view.summaries.notebook_cells import CellKind
@@ -27,6 +27,7 @@ class Cell:
         origins: The latest execution that has given each name a value. That of another cell can override a setting.
         first_turn: The turn of the first execution with its id.
         assigns_since: For each of its names, the turn since which its executions assign it.
+        dropped: The names that it has assigned before an edit, and no longer does.
         record: None if it has no steps.
         is_gone: Whether the cell was deleted.
     """
@@ -44,6 +45,7 @@ class Cell:
     origins: dict[str, Execution] = field(default_factory=dict)
     first_turn: int = 0
     assigns_since: dict[str, int] = field(default_factory=dict)
+    dropped: set[str] = field(default_factory=set)
     record: RunRecord | None = None
     run: Callable[[], Run | None] = lambda: None
     is_gone: bool = False
@@ -84,12 +86,15 @@ class Execution:
         changes: Why the cache has found a name outdated, such as "`clean` changed".
         mixed: For a rerun, why each name is outdated that it has made from outdated results.
         rivals: For each name, a further cell that may be meant to replace it.
-        missed: For each input, an execution of a cell above it that has begun to assign that name since.
+        missed: For each input that a run from the top would take from another cell, the execution of that cell.
+        undefined: The inputs that no cell assigns any more.
+        strayed: The inputs from cells that have first run after it, and show no sign of being inserted above it.
         fed_back: For each input that it or a cell below it had overwritten, that cell.
         files: What its cached steps have read.
         touched: One of these files that was written since, if the cache cannot be asked.
         took_s, has_failed: The outcome of a plain cell.
         is_opaque: Whether it has run code that its text does not show, as `%run` does.
+        request: That of its cell, when it began.
     """
 
     cell: Cell
@@ -104,12 +109,18 @@ class Execution:
     mixed: dict[str, str] = field(default_factory=dict)
     rivals: dict[str, Cell] = field(default_factory=dict)
     missed: dict[str, Execution] = field(default_factory=dict)
+    undefined: list[str] = field(default_factory=list)
+    strayed: set[str] = field(default_factory=set)
     fed_back: dict[str, Cell] = field(default_factory=dict)
     files: ReadFiles | None = None
     touched: str = ""
     took_s: float | None = None
     has_failed: bool = False
     is_opaque: bool = False
+    request: Request = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.request = self.cell.request
 
     @property
     def writes(self) -> Mapping[str, Write]:
@@ -160,30 +171,55 @@ def in_order(cells: Sequence[Cell]) -> list[Cell]:
     return found
 
 
-def cells_to_run(outdated: Collection[Cell], cells: Sequence[Cell], owners: Mapping[str, Execution]) -> list[Cell]:
+def cells_to_run(
+    outdated: Collection[Cell], cells: Sequence[Cell], owners: Mapping[str, Execution], last: Collection[str] = ()
+) -> list[Cell]:
     """Return the outdated cells in order, with those that must restore their inputs first.
 
     A cell with `df = df[df.age > LEAST]` needs the `df` of the cell above it, which it has overwritten.
 
     Args:
         owners: Where the variables of the notebook come from.
+        last: The variables that must end with their values from the last cell that assigns them.
     """
     ordered = [cell for cell in in_order(cells) if not cell.is_gone]
+    writers = {name: each for cell in ordered if (each := cell.latest) for name in each.variables if name in last}
+    # `rows = []` gives another value each time if other cells fill the list.
+    filled = {
+        name for cell in ordered if (each := cell.latest) for name in each.writes if each.kind_of(name) == "change"
+    }
     chosen = set(outdated)
-    count = 0
+    count = -1
     while count != len(chosen):
         count = len(chosen)
-        holders = {name: execution.cell for name, execution in owners.items()}
+        holders = dict(owners)
         for cell in ordered:
-            if any(source.cell in chosen and name not in source.constants for name, source in cell.inputs):
+            again = [(name, source) for name, source in cell.inputs if source.cell in chosen]
+            if any(name not in each.constants or (name in filled and name not in each.imports) for name, each in again):
                 chosen.add(cell)
             if cell not in chosen or cell.latest is None:
                 continue
             for name, source in cell.inputs:
+                if name in cell.latest.undefined:
+                    continue
                 origin = source.cell.origins.get(name, source).cell
-                is_overwritten = name in source.variables - source.imports and holders.get(name) is not origin
+                holder = holders[name].cell if name in holders else None
+                is_overwritten = name in source.variables - source.imports and holder is not origin
                 # A cell may have run on its own result on purpose, but hardly on that of a later one.
                 if is_overwritten or (origin.latest is not None and {*origin.latest.fed_back.values()} - {origin}):
                     chosen.add(origin)
-            holders |= dict.fromkeys(cell.latest.variables, cell)
+            holders |= dict.fromkeys(cell.latest.variables, cell.latest)
+        if count == len(chosen):  # Before that, some of the cells that overwrite a variable are missing.
+            chosen.update(each.cell for name, each in writers.items() if _is_hidden(name, each, holders.get(name)))
     return [cell for cell in ordered if cell in chosen]
+
+
+def _is_hidden(name: str, last: Execution, holder: Execution | None) -> bool:
+    """Whether a variable has its value from another cell than the last one that assigns it."""
+    if holder is None or holder.cell is last.cell or name == SEED or name.startswith("_"):
+        return False
+    # Without ids, the order of the cells is only a guess. Many cells share the variable of a loop.
+    if not last.cell.ids or holder.request.id is None or name in last.imports or last.kind_of(name) == "item":
+        return False
+    is_equal = name in holder.constants and holder.versions.get(name) == last.versions.get(name)
+    return not is_equal

@@ -16,7 +16,7 @@ from collections.abc import Callable, Collection, Hashable, Iterable, Iterator, 
 from types import FunctionType, ModuleType
 from typing import Any, NamedTuple
 
-from mpreg_lab.cells.reading.passed_names import NotebookReader, PassedNames
+from mpreg_lab.cells.reading.passed_names import SEED, NotebookReader, PassedNames
 from mpreg_lab.cells.workflows.outcome import Outcome
 from mpreg_lab.client.runs.run import Run
 from mpreg_lab.errors import MagicError
@@ -33,7 +33,7 @@ from . import plain_cells
 from .cell_log import CellLog, LoggedCell, is_brief_scalar
 from .cell_matching import earlier_cell, may_repeat, may_replace, overrides
 from .executions import Cell, Execution, Input, cells_to_run, in_order, upstream
-from .page_order import note_missed
+from .page_order import in_page_order, note_missed
 from .read_files import ReadFiles
 
 _MOST_CELLS = 500
@@ -117,7 +117,10 @@ class Lineage:
     def _add_plain(self, logged: LoggedCell) -> bool:
         """Add an execution, and return whether it concerns the graph."""
         request = logged.request
-        names = plain_cells.names_in(logged.text, self._reader)
+        is_load = logged.request_code is not None
+        names = plain_cells.names_in(logged.request_code or logged.text, self._reader, assigns=not is_load)
+        if is_load:
+            names.writes.clear()  # Each request has variables of its own.
         is_opaque = plain_cells.correct(names, logged)
         rerun = self._last_rerun[1] if self._last_rerun and self._last_rerun[0] == request.turn else None
         # Its magics can have assigned variables, as `%mpreg wait` does.
@@ -131,8 +134,8 @@ class Lineage:
         for name in [name for name, run_id in logged.runs.items() if run_id in self._of_run_ids]:
             names.writes.pop(name, None)  # Its results have their own versions.
             self._owners.pop(name, None)
-        kind: CellKind = "parallel" if "%%mpreg_parallel" in logged.text else "plain"
-        if not (inputs or names.writes or kind == "parallel" or any(request.id in cell.ids for cell in self._cells)):
+        kind: CellKind = "load" if is_load else "parallel" if "%%mpreg_parallel" in logged.text else "plain"
+        if not (inputs or names.writes or kind != "plain" or any(request.id in cell.ids for cell in self._cells)):
             return False
         draft = Cell(request, kind, logged.text.strip(), logged.number, tuple(names.writes))
         execution = Execution(draft, inputs, names, files=logged.files, is_opaque=is_opaque)
@@ -160,12 +163,13 @@ class Lineage:
         earlier = cell.latest
         is_edited = cell.text != draft.text
         is_pasted = bool(cell.ids) and logged.request.id not in cell.ids
+        has_same_id = logged.request.id in cell.ids
         self._place(execution, cell)
         plain_cells.give_versions(execution, logged, self._owners)
         assigned = list(execution.versions)
         if earlier is not None and is_pasted and earlier not in self._causes:
             execution.versions |= earlier.versions  # It may as well be a second `df = load()` further down.
-        elif earlier is not None and is_edited and not logged.has_failed:
+        elif earlier is not None and is_edited and not (logged.has_failed or has_same_id):
             # Without the line that has changed `df`, its users would get another one.
             for name in earlier.writes.keys() - execution.versions.keys() - earlier.constants:
                 execution.versions[name] = object()
@@ -194,6 +198,7 @@ class Lineage:
             cell.first_turn = self._first_turn(request)
         if cell is not draft:
             execution.inputs = self._without_cycles(execution, cell)
+            _note_dropped(execution, cell)
         elif cell.first_turn == request.turn:
             self._note_rivals(execution)
         if cell.request.turn != request.turn:
@@ -221,7 +226,8 @@ class Lineage:
 
     def _without_cycles(self, execution: Execution, cell: Cell) -> tuple[Input, ...]:
         """Return the inputs of a cell that runs again, without what it or the cells below it have left."""
-        later = self._cells[self._cells.index(cell) :]
+        ordered = in_page_order(self._cells, self._page)
+        above, later = ordered[: ordered.index(cell)], ordered[ordered.index(cell) :]
         below = self._downstream(cell)
         kept: list[Input] = []
         for name, source in execution.inputs:
@@ -230,12 +236,36 @@ class Lineage:
             # If the cell has succeeded without a name that it mentions, that is a leftover of the last Run All.
             was_missing = cell.latest is not None and name in cell.latest.passed.reads and not cell.has_failed
             is_leftover = not before and source.cell in later and (was_missing or name in execution.cell.names)
-            kept += before if source.cell in below or is_leftover else [(name, source)]
-            if source.cell in below and name not in source.imports:
-                version = source.versions.get(name)
-                if any(each.versions.get(name) != version for _, each in before):
-                    execution.fed_back[name] = source.cell
+            if source.cell not in below and not is_leftover:
+                kept.append((name, source))
+                is_new = source.cell in later and all(each.cell is not source.cell for _, each in before)
+                if is_new and self._seems_below(name, source, execution, cell):
+                    execution.strayed.add(name)
+                continue
+            if not before and cell.ids:  # An edit has begun to use it.
+                writers = [each.latest for each in above if not each.is_gone and each not in below]
+                before = [(name, each) for each in writers if each is not None and name in each.variables][-1:]
+            # The cell above may have run again since, and then has its own reasons to be outdated.
+            before = [(name, each.cell.origins.get(name, each)) for _, each in before]
+            kept += before
+            version = source.versions.get(name)
+            if name not in source.imports and any(each.versions.get(name) != version for _, each in before):
+                execution.fed_back[name] = source.cell
         return tuple(dict.fromkeys(kept))
+
+    def _seems_below(self, name: str, source: Execution, execution: Execution, cell: Cell) -> bool:
+        """Whether a cell that has first run after another is below it, although that has now taken its name.
+
+        If the other has no further reason to run again, the user has probably inserted the cell above it.
+        """
+        if not (cell.ids and source.cell.ids and may_repeat(execution.request, source.request)):
+            return False
+        if cell.text != execution.cell.text or source.cell.assigns_since.get(name, 0) < cell.request.turn:
+            return True
+        newer = [each for each in self._cells if each.first_turn > source.cell.first_turn]
+        if any(used == name and origin.cell is source.cell for each in newer for used, origin in each.inputs):
+            return True
+        return any(origin.is_replaced(used) for used, origin in cell.inputs)
 
     def _downstream(self, cell: Cell) -> set[Cell]:
         """Return a cell, and those that have used its names, directly or not."""
@@ -424,14 +454,17 @@ class Lineage:
     def why_outdated(self, name: str, source: Execution) -> str:
         """Return why a name is outdated, and which cells must run again. Empty if it is not."""
         with self._lock:
-            cause = None if source.is_replaced(name) else self._cause_of_name(name, source)
+            is_past = source.is_replaced(name) or name in source.cell.dropped
+            cause = None if is_past else self._cause_of_name(name, source)
             if cause is None:
                 return ""
-            needed = upstream(source) | {source.cell}
-            ordered = cells_to_run(cause.cells, [each for each in self._cells if each in needed], self._owners)
+            ordered = cells_to_run(cause.cells, self._from_top(upstream(source) | {source.cell}), self._owners)
         first, *others = ordered or cause.cells
         then = f", then {listed([each.title.removeprefix('cell ') for each in others], 8)}" if others else ""
         return f"{cause.text}. Run {first.title} again{then if first.number else ''}"
+
+    def _from_top(self, cells: Collection[Cell]) -> list[Cell]:
+        return [each for each in in_page_order(self._cells, self._page) if each in cells]
 
     def _cause_of_name(self, name: str, source: Execution) -> _Cause | None:
         latest = source.cell.origins.get(name, source) if name in source.versions else source
@@ -454,10 +487,10 @@ class Lineage:
     def _cause_of(self, execution: Execution, ignored: Collection[Input] = ()) -> _Cause | None:
         causes = [_Cause(f"{line(execution.touched, 200)} was modified", ())] if execution.touched else []
         for name, source in execution.inputs:
-            if (name, source) in ignored:
+            if (name, source) in ignored or name in execution.undefined:
                 continue
             if name in execution.missed:
-                causes.append(_Cause(f"{execution.missed[name].cell.title} has begun to assign `{line(name, 40)}`", ()))
+                causes.append(_Cause(_why_missed(execution, name, source), ()))
             elif source.is_replaced(name) and source.is_setting(name):
                 causes.append(_Cause(f"`{line(name, 40)}` changed", ()))
             elif source.is_replaced(name):
@@ -481,7 +514,7 @@ class Lineage:
         with self._lock:
             # A failed execution leaves some names to an earlier one.
             every = dict.fromkeys(each for cell in self._cells for each in (*cell.origins.values(), cell.latest))
-            note_missed(self._cells, self._page)
+            note_missed(self._cells, self._page, set(filter(self._is_deleted, self._cells)))
             self._causes = {}
             self._spared = {}
             for _ in every:  # Cells have mostly run in order, so the second pass is the last.
@@ -496,7 +529,7 @@ class Lineage:
                 if (run := cell.run()) is not None:
                     cell.record = run.record  # A run that has lost its cluster has a new one.
                 if cell.record is not None:
-                    cell.record.outdated = self._why(cell)
+                    cell.record.outdated = _why_undefined(cell) or self._why(cell)
 
     def _why(self, cell: Cell) -> str:
         assert cell.latest is not None
@@ -504,6 +537,10 @@ class Lineage:
             return next(iter(cell.latest.mixed.values())).replace("`", "")
         cause = self._causes.get(cell.latest)
         return (next(iter(cell.latest.changes.values()), "") if cause is None else cause.text).replace("`", "")
+
+    def _is_deleted(self, cell: Cell) -> bool:
+        """A cell that was cut and pasted is on the page again."""
+        return cell.is_gone and not any(self._first_turns.get(each) == cell.first_turn for each in self._page)
 
     # --- for the graph ---
 
@@ -527,7 +564,8 @@ class Lineage:
         # Data says more about a cell than its settings and functions do.
         arrows = sorted(_arrows(cell), key=lambda each: each[1].is_setting(each[0]))
         uses = [(name, positions[source.cell]) for name, source in arrows if source.cell in positions]
-        summary = CellSummary(cell.number, cell.name, cell.names, uses, cell.record, self._why(cell), cell.kind)
+        why = _why_undefined(cell) or self._why(cell)
+        summary = CellSummary(cell.number, cell.name, cell.names, uses, cell.record, why, cell.kind)
         doubt = self._doubt(cell, latest)
         unknown = doubt or _unknown(latest)
         return summary._replace(
@@ -536,15 +574,14 @@ class Lineage:
 
     def _doubt(self, cell: Cell, latest: Execution) -> str:
         """Return how a cell is known to differ from a run from the top, although running it would not change that."""
-        if cell.is_gone and not any(self._first_turns.get(each) == cell.first_turn for each in self._page):
+        if self._is_deleted(cell):
             return "deleted or cut, but its names are in use"
         if not latest.fed_back:
             return ""
         name, writer = next(iter(latest.fed_back.items()))
-        needed = upstream(latest)
         # They must run in order as if the cell had just overwritten the name.
         owners = self._owners | {name: latest}
-        restoring = cells_to_run([cell], [each for each in self._cells if each in needed or each is cell], owners)
+        restoring = cells_to_run([cell], self._from_top(upstream(latest) | {cell}), owners)
         numbers = listed([f"[{number}]" for number in _numbers(restoring) if number != cell.number], 8)
         name = line(name, 40)
         ran = f"ran again on its own earlier {name}" if writer is cell else f"ran on the {name} of a later cell"
@@ -554,16 +591,55 @@ class Lineage:
         """Return what the user must run to make the notebook current."""
         with self._lock:
             shown = set(self._shown())
-            outdated = [cell for cell in self._cells if not cell.is_gone and self._why(cell)]
-            ordered = cells_to_run(shown.intersection(outdated), self._cells, self._owners)
+            cells = [cell for cell in in_page_order(self._cells, self._page) if not cell.is_gone]
+            outdated = [cell for cell in cells if self._why(cell)]
+            wrong = {cell for cell in outdated if cell in shown or cell.names}
+            wrong |= {cell for cell in shown.intersection(cells) if cell.latest and cell.latest.fed_back}
+            # Many cells have a `fig` or a `row` of their own, which alone is no reason to run the last of them.
+            passed = {name for cell in cells for name, _ in cell.inputs}.union(*[cell.names for cell in shown])
+            ordered = cells_to_run(wrong, cells, self._owners, self._owners.keys() if wrong else passed)
             others = [cell for cell in outdated if cell not in ordered]
-            return Todo(_numbers(ordered), _numbers(others), self._has_forgotten)
+            undefined = {cell: cell.latest.undefined for cell in cells if cell.latest and cell.latest.undefined}
+            return Todo(
+                _numbers(ordered),
+                _numbers(others),
+                self._has_forgotten,
+                undefined=list(dict.fromkeys(name for names in undefined.values() for name in names)),
+                to_edit=_numbers(undefined),
+            )
+
+
+def _note_dropped(execution: Execution, cell: Cell) -> None:
+    """Note the names that an edit has removed from a cell. Only an id proves that it is the same cell."""
+    draft = execution.cell
+    # What `%run` or `import *` assigns is only seen when it changes.
+    is_visible = not (execution.is_opaque or (cell.latest and cell.latest.is_opaque) or "import *" in draft.text)
+    if draft.request.id in cell.ids and draft.text != cell.text and is_visible and not execution.has_failed:
+        cell.dropped.update(cell.names, [name for name, origin in cell.origins.items() if name in origin.variables])
+    cell.dropped -= {*draft.names, *execution.writes, SEED}
+
+
+def _why_undefined(cell: Cell) -> str:
+    names = cell.latest.undefined if cell.latest and not cell.is_gone else []
+    return f"no cell defines {line(listed(names, 3), 120)} any more" if names else ""
+
+
+def _why_missed(user: Execution, name: str, source: Execution) -> str:
+    writer = user.missed[name].cell
+    quoted = f"`{line(name, 40)}`"
+    if source.cell.is_gone:
+        return f"its {quoted} comes from a deleted cell"
+    if name in source.cell.dropped:
+        return f"{source.cell.title} no longer assigns {quoted}"
+    if writer.assigns_since[name] > user.cell.request.turn:
+        return f"{writer.title} has begun to assign {quoted}"
+    return f"it ran on the {quoted} of {source.cell.title}, not of {writer.title}"
 
 
 def _is_notable(cell: Cell) -> bool:
     latest = cell.latest
     # A cell such as `df.head()` may be repeated to look at a later value.
-    return cell.kind != "plain" or (latest is not None and not latest.fed_back.keys().isdisjoint(latest.versions))
+    return cell.kind != "plain" or bool(latest and (latest.undefined or (latest.fed_back and latest.versions)))
 
 
 def _numbers(cells: Iterable[Cell]) -> list[int]:
@@ -571,7 +647,7 @@ def _numbers(cells: Iterable[Cell]) -> list[int]:
 
 
 def _arrows(cell: Cell) -> list[Input]:
-    return [(name, source) for name, source in cell.inputs if name not in source.imports]
+    return [(name, each) for name, each in cell.inputs if name not in each.imports and name not in each.cell.dropped]
 
 
 def _has_gained(name: str, cell: Cell) -> bool:

@@ -19,8 +19,8 @@ _READABLE = 0.7
 _READABLE_TABLE = 0.85
 """The least scale at which the smaller text of a table is easy to read."""
 _MOST_LINES = 3
-_WORD = re.compile(r".*?(?:(?<!@) +|[(\[]+|\.(?!\d)|$)")
-"""Matches a piece of code after which a line can end."""
+_WORD = re.compile(r".*?(?:(?<!@) +|[(\[]+(?!\d+\])|\.(?!\d)|$)")
+"""Matches a piece of code after which a line can end. The number in `run [2]` keeps its brackets."""
 _TOKEN = re.compile(r"\d[\w.]*|\w+|.")
 _OPERAND = re.compile(r"[\w.]+\W*|\W+")
 

@@ -19,7 +19,7 @@ from .cell_lines import LinesRecord
 _MOST_NAMES = 3
 _MOST_NUMBERS = 40
 
-CellKind = Literal["workflow", "parallel", "plain"]
+CellKind = Literal["workflow", "parallel", "load", "plain"]
 
 
 class Todo(NamedTuple):
@@ -30,16 +30,22 @@ class Todo(NamedTuple):
         others: Further cells that have used old values, but pass nothing on.
         is_incomplete: Whether the notebook has had more cells than are followed.
         may_be_deleted: Whether the front end does not report the deletion of cells.
+        undefined: The variables that no cell defines any more.
+        to_edit: The cells that use them, and would therefore fail after a restart.
     """
 
     ordered: Sequence[int]
     others: Sequence[int]
     is_incomplete: bool = False
     may_be_deleted: bool = False
+    undefined: Sequence[str] = ()
+    to_edit: Sequence[int] = ()
 
     def texts(self) -> list[str]:
         """Return a line for each list that has cells, and one if they may lack some."""
         lists = {"Run in this order": self.ordered, "Old output in": self.others}
+        if self.undefined:
+            lists = {f"No cell defines {line(listed(self.undefined, 8), 200)} any more. Edit": self.to_edit} | lists
         texts = [
             f"{label}: {listed([f'[{number}]' for number in numbers], _MOST_NUMBERS)}"
             for label, numbers in lists.items()
@@ -183,11 +189,8 @@ def _title(cells: Sequence[CellSummary], position: int) -> str:
     if not names and cell.record is not None and cell.record.cell is not None:
         names = next((each.label for each in reversed(cell.record.cell.lines.values()) if not each.is_helper), "")
     number = "" if cell.number is None else f"[{cell.number}] "
-    return line(
-        number
-        + (": ".join(filter(None, (cell.name, names))) or ("no steps" if cell.kind == "workflow" else "no names")),
-        200,
-    )
+    nameless = {"workflow": "no steps", "load": "load test"}.get(cell.kind, "no names")
+    return line(number + (": ".join(filter(None, (cell.name, names))) or nameless), 200)
 
 
 def _took_s(cell: CellSummary, now: float) -> float:

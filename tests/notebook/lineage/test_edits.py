@@ -5,6 +5,7 @@ import pytest
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.lineage import cell_log, lineage
 from mpreg_lab.notebook.lineage.cell_names import cell_names
+from mpreg_lab.view.drawing.fitting import wrapped
 from mpreg_lab.view.drawing.graph import page_scene
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord
 from tests.notebook.lineage import test_lineage
@@ -170,3 +171,75 @@ def test_the_graph_of_a_long_notebook_is_readable_on_any_page(cells, page_px):
 
     assert scene.width <= page_px
     assert sum("outdated: N changed" in node.below for node in scene.nodes) == 15
+
+
+def test_the_list_begins_with_the_cell_that_restores_the_input_of_an_edited_one(cells):
+    run_all(cells, [LOAD, FILTER.format(3), COUNT])
+
+    cells.plain(FILTER.format(0), "c1")
+
+    assert cells.plain("%mpreg graph").endswith("Run in this order: [2], [5], [4]\n")
+
+
+@pytest.mark.parametrize("magic", ["", "%%mpreg_workflow\n"])
+@pytest.mark.parametrize("value", ["4", "max(read(5))"])
+def test_a_renamed_variable_marks_its_users_until_they_are_edited(cells, magic, value):
+    user = "%%mpreg_workflow\nsize = abs({});"
+    run_all(cells, [f"{magic}most = {value};", user.format("most")])
+
+    cells.plain(f"{magic}cutoff = 9;", "c0")
+    cells.plain(user.format("most"), "c1")
+
+    assert box(cells, "size").endswith("outdated (no cell defines most any more)")
+    assert cells.plain("%mpreg graph").endswith("No cell defines most any more. Edit: [5]\n")
+    cells.plain(user.format("cutoff"), "c1")
+    assert "most" not in cells.plain("%mpreg graph")
+
+
+@pytest.mark.parametrize(
+    "edits",
+    [{"c0": "other = 1\nmost = 4", "c1": "pass"}, {"c1": "pass", "new": "most = 4"}, {"c1": "1 / 0\nmost = 4"}],
+    ids=["moved up", "moved to a new cell", "failed"],
+)
+def test_a_variable_that_a_cell_still_defines_marks_nothing(cells, edits):
+    run_all(cells, ["other = 1", "most = 4", "%%mpreg_workflow\nsize = abs(most);"])
+
+    for cell, code in edits.items():
+        cells.plain(code, cell, fails="1 / 0" in code)
+
+    assert box(cells, "size").endswith(": done")
+
+
+@pytest.mark.parametrize(
+    ("cell", "code", "state"),
+    [
+        ("c0", "def answer(x): return -x * SCALE", "outdated (answer changed)"),
+        ("c1", "SCALE = 3", "outdated (SCALE changed)"),
+        ("c2", "keys = [3]", "outdated (keys changed)"),
+        ("c3", "key = 8", "done"),
+    ],
+)
+def test_a_load_test_uses_its_functions_and_its_values_but_not_its_own_variables(cells, cell, code, state):
+    load = "%%mpreg_load --callers 1 --requests 2 --each key=keys[:2] -o tested\nreply = answer(key)"
+    above = ["def answer(x): return x * SCALE", "SCALE = 2", "keys = [1, 2]", "key = 7"]
+    run_all(cells, [*above, load, "%%mpreg_workflow\nerrors = len(tested.errors);"])
+
+    cells.plain(code, cell)
+
+    assert box(cells, "tested").startswith("  [6] tested (load), uses ")
+    assert box(cells, "tested").endswith(f": {state}")
+    assert box(cells, "errors").endswith(f": {state}")
+
+
+@pytest.mark.parametrize(("value", "fails"), [("abs(-1)", False), ("divmod(1, 0)", True)])
+def test_only_a_cell_that_has_succeeded_says_that_the_notebook_keeps_a_variable(cells, value, fails):
+    cells.plain("size = 0")
+
+    said = cells.plain(f"%%mpreg_workflow --no-assign\nsize = {value};", fails=fails)
+
+    assert ("keeps its old 'size'" in said) is not fails
+
+
+def test_the_number_of_a_cell_stays_in_one_line():
+    for limit_px in range(90, 260, 5):
+        assert not any(each.endswith("[") for each in wrapped("to restore it, run [2], [13]", limit_px, 11))
