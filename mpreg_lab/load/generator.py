@@ -74,6 +74,7 @@ class LoadTest:
     Attributes:
         error: What has ended it. None: nothing, or `cancel`.
         is_tried: Set when its first request has succeeded, or it has ended.
+        source: See `Measurement`.
         is_refused: Whether its first request was invalid, or no node can run it.
     """
 
@@ -94,6 +95,8 @@ class LoadTest:
         self._sender, self._cleanup = sender, cleanup
         self._gauge = _gauge_of(cluster)
         self._marks = Marks(status, partial(self._stop_soon, RunStatus.FAILED, "The cluster was stopped."))
+        self._began_at = int(runtime.time())
+        self.source = ""
         self.requests = Requests()
         self.ended = runtime.Event()
         self.is_tried = runtime.Event()
@@ -200,6 +203,8 @@ class LoadTest:
             tuple(self._failures.copy().values()),
             self._unapplied,
             self._marks.is_cluster_gone,
+            self._began_at,
+            self.source,
         )
 
     def _figures(self, tally: LevelTally, now_s: float, *, is_final: bool = False) -> LevelFigures:

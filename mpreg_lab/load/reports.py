@@ -11,7 +11,15 @@ from typing import TYPE_CHECKING
 from mpreg_lab.view.drawing.charts import FAULT_MARK
 from mpreg_lab.view.formats.style import counted, duration, line, listed, text_table
 from mpreg_lab.view.formats.values import data_uri
-from mpreg_lab.view.reports.html import HIDE_WIDGET_ERRORS, added_part, html_table, page, single_line, without_math
+from mpreg_lab.view.reports.html import (
+    HIDE_WIDGET_ERRORS,
+    added_part,
+    html_table,
+    origin_html,
+    page,
+    single_line,
+    without_math,
+)
 from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RunStatus
 from mpreg_lab.workflow.steps.masking import Mask
@@ -32,7 +40,13 @@ PAGE_PX = COURSE_PX + CURVE_PX
 _SIDE_BY_SIDE_PX = 760
 _COURSE = "Requests over time"
 _CURVE = "Latency against throughput"
-_PAGE_STYLE = "<style>svg{max-width:100%;height:auto;vertical-align:top}.tip:hover{fill:#8882}</style>"
+_WAITS = "Where requests wait"
+_PHONE_PX = 360
+_LEAST_WAITS_PX = 700
+_PAGE_STYLE = (
+    "<style>svg{max-width:100%;height:auto;vertical-align:top}.tip:hover{fill:#8882}.narrow{display:none}"
+    f"@media(max-width:{_LEAST_WAITS_PX}px){{.wide{{display:none}}.narrow{{display:block}}}}</style>"
+)
 
 
 def headline(measured: Measurement) -> str:
@@ -96,7 +110,7 @@ def pictures(measured: Measurement, width: float = PAGE_PX, *, has_tips: bool = 
     drawn = {
         _COURSE + (f", with {faults}" if faults else ""): course_svg(measured, course_px, has_tips=has_tips),
         _CURVE: curve_svg(measured, curve_px, has_tips=has_tips) if has_curve(measured) else "",
-        "Where requests wait": graph_svg(measured, width, has_tips=has_tips),
+        _WAITS: graph_svg(measured, width, has_tips=has_tips),
     }
     return {text: svg for text, svg in drawn.items() if svg}
 
@@ -129,9 +143,14 @@ def html(measured: Measurement) -> str:
 def document(measured: Measurement) -> str:
     """Return the same as an HTML document. Its charts are part of it, so that they can show their values."""
     title = escape(headline(measured))
-    head = f"<header><h1>{title}</h1><p>{escape(progress(measured))}</p></header>{_paragraph(finding(measured))}"
-    charts = "".join(pictures(measured, has_tips=True).values())
-    return page(title, f"{_PAGE_STYLE}{head}<div>{charts}</div>{_details(measured)}")
+    origin = origin_html(measured.began_at, measured.source)
+    head = f"<header><h1>{title}</h1><p>{escape(progress(measured))}</p>{origin}</header>"
+    # The page has no script that could draw them again, and the text of a scaled chart is too small for a phone.
+    charts = "".join(
+        f'<div class="{kind}">{"".join(pictures(measured, width, has_tips=True).values())}</div>'
+        for kind, width in {"wide": PAGE_PX, "narrow": _PHONE_PX}.items()
+    )
+    return page(title, f"{_PAGE_STYLE}{head}{_paragraph(finding(measured))}{charts}{_details(measured)}")
 
 
 def comparison_text(tests: Mapping[str, Measurement]) -> str:
@@ -150,6 +169,17 @@ def comparison_html(tests: Mapping[str, Measurement]) -> str:
     return _saved("".join(parts))
 
 
+def comparison_document(tests: Mapping[str, Measurement]) -> str:
+    """Return the same as an HTML document, with the date and the source of each test."""
+    parts = [f"{_PAGE_STYLE}<header><h1>Load tests compared</h1></header>"]
+    said = changes(list(tests.values()))
+    parts += [_paragraph(said[:1].upper() + said[1:]), f"<div>{comparison_svg(tests)}</div>"]
+    for name, measured in tests.items():
+        parts += [f"<header><h2>{escape(line(name))}</h2>{origin_html(measured.began_at, measured.source)}</header>"]
+        parts += [_paragraph(finding(measured)), _details(measured)]
+    return page("Load tests compared", "".join(parts))
+
+
 def _paragraph(words: str) -> str:
     return f'<div style="margin:4px 0">{escape(words)}</div>'
 
@@ -161,8 +191,10 @@ def _images(charts: Mapping[str, str]) -> str:
         share = 1.0
         if _CURVE in charts and told.startswith((_COURSE, _CURVE)):
             share = (CURVE_PX if told == _CURVE else COURSE_PX) / PAGE_PX
-        style = f"width:{math.floor(100 * share)}%;min-width:{min(300, round(share * PAGE_PX))}px;vertical-align:top"
-        images.append(f'<img alt="{escape(told)}" style="{style}" src="{data_uri(svg)}">')
+        least_px = _LEAST_WAITS_PX if told == _WAITS else min(300, round(share * PAGE_PX))
+        style = f"width:{math.floor(100 * share)}%;min-width:{least_px}px;vertical-align:top"
+        image = f'<img alt="{escape(told)}" style="{style}" src="{data_uri(svg)}">'
+        images.append(f'<div style="overflow:auto">{image}</div>' if told == _WAITS else image)
     return f'<div style="max-width:{round(1.3 * PAGE_PX)}px">{"".join(images)}</div>'
 
 

@@ -161,6 +161,10 @@ class LoadComparison:
         """Return a matplotlib figure of latency against throughput."""
         return _figure(comparison_svg(self._tests), "Load tests compared")
 
+    def to_html(self, path: AnyPath | None = None) -> str:
+        """Return the changes, the chart and the levels as one HTML document. With a path, also write it."""
+        return exported(reports.comparison_document(self._tests), path)
+
     def __repr__(self) -> str:
         return terminal.readable(reports.comparison_text(self._tests))
 

@@ -12,6 +12,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Iterable, Sequence
 from itertools import pairwise
+from typing import Annotated
 
 import msgspec
 
@@ -502,6 +503,8 @@ class Measurement(msgspec.Struct, frozen=True):
         failures: The first request of each other outcome.
         unapplied: The planned faults that were never due, as a sentence. Empty: there are none.
         is_cluster_gone: Whether all nodes are down.
+        began_at: In whole seconds since 1970. None: the file of the test does not have it.
+        source: The text of its cell, without secrets. Empty: it has none.
     """
 
     name: str
@@ -518,6 +521,8 @@ class Measurement(msgspec.Struct, frozen=True):
     failures: tuple[Example, ...]
     unapplied: str = ""
     is_cluster_gone: bool = False
+    began_at: Annotated[int, msgspec.Meta(ge=0, lt=2**34)] | None = None
+    source: str = ""
 
     @property
     def best(self) -> LevelFigures | None:

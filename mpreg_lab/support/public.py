@@ -134,7 +134,7 @@ MEMBERS = {
         to_html to_json
     """,
     "load.verdict.Bottleneck": "callers cause function nodes others rate share step text",
-    "load.result.LoadComparison": "figure frame",
+    "load.result.LoadComparison": "figure frame to_html",
     # Errors
     "errors.LoadTestError": "load",
     "errors.MpregError": "step",

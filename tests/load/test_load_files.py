@@ -81,7 +81,7 @@ def test_other_text_is_refused(text, named):
 def test_the_page_has_the_charts_with_their_values_and_needs_nothing_else():
     page = LoadResult.from_json(FORMAT_1).to_html()
 
-    assert page.count("<svg") == 3
+    assert page.count("<svg") == 6  # For a wide and for a narrow window.
     for text in (">offered<", ">requests in flight<", ">slots in use<", "answered per second", "default-src"):
         assert text in page
     assert "log scale" not in page

@@ -653,7 +653,7 @@ def _export(
 
     Args:
         file: The file to write
-        run: A variable, or a number in %mpreg runs. Default: the last run or load test
+        run: A variable, also with a comparison, or a number in %mpreg runs. Default: the last run or load test
         format: The format, whatever the name of the file
         force: Replace an existing file
         secrets: Keep secrets in a .json or .py file, which only you can read
@@ -661,9 +661,16 @@ def _export(
     path = files.user_path(file)
     name = format or _format_of(path)
     endings, what = _FORMATS[name]
-    exported = recent_loads.named(notebook, None if run == "-1" else run, cluster) or notebook.run(run, cluster)
+    exported: object = notebook.names.get(run)
+    is_comparison = isinstance(exported, Comparison) or recent_loads.is_comparison(exported)
+    if not is_comparison:
+        exported = recent_loads.named(notebook, None if run == "-1" else run, cluster) or notebook.run(run, cluster)
     write = getattr(exported, f"to_{name}", None)
-    if not isinstance(exported, SavedRun):
+    if is_comparison:
+        what = "the comparison, for any browser"
+        if name != "html":
+            raise MagicError(f"%mpreg export: a comparison is written as .html, not as {name}")
+    elif not isinstance(exported, SavedRun):
         what = "the load test, for " + ("any browser" if name == "html" else "%mpreg open")
         if write is None:
             raise MagicError(f"%mpreg export: a load test is written as .html or .json, not as {name}")

@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import re
+import textwrap
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from mpreg_lab.errors import MagicError
 from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.command_line import Command, Parameter, delay, number_above_zero, seconds, typed_line, whole
+from mpreg_lab.notebook.lineage.cell_log import log_of
 from mpreg_lab.notebook.workflow.options import WorkflowOptions
 from mpreg_lab.support.frames import importing_much
+from mpreg_lab.workflow.steps.masking import Mask
+from mpreg_lab.workflow.steps.text import plain as plain_text
 
 from . import recent_loads
 from .load_data import MAGIC, Each, check_quotes, read_each, value_of
@@ -90,6 +94,12 @@ class LoadCell(NamedTuple):
         warm_up = WARM_UP_S if warm_up is _WARM_UP_S else warm_up
         plan = load_plan(callers, rates, seconds, warm_up, timeout, limits_in(expect or ()), requests)
         notebook = self.notebook
+        if (logged := log_of(notebook.names).current) is not None:
+            # All values are listed before the first variable is assigned.
+            used = [f"({option.code})" for option in each or ()]
+            used += [baseline] if baseline and baseline != out and baseline in notebook.names else []
+            varied = [f"{option.variable} = None" for option in each or ()]
+            logged.request_code = "\n".join([*used, *varied, textwrap.dedent(self.text)])
         plan = relative_to(notebook.names.get(baseline, baseline) if baseline else None, plan)
         options = WorkflowOptions(notebook, name, cluster=cluster, no_assign=True, keep="returned")
         turns = Turns({option.variable: value_of(option, notebook.names) for option in each or ()}, notebook.say)
@@ -111,7 +121,10 @@ class LoadCell(NamedTuple):
 
         with Executions(options, self.text, notebook.names, turns) as executions:
             target, work = executions.work(plan)
-            run_test(prepare(target, work, (), None, plan, faults or (), name), show)
+            source = Mask()(plain_text(self.text if logged is None else logged.text).strip("\n"))
+            test = prepare(target, work, (), None, plan, faults or (), name)
+            test.source = source
+            run_test(test, show)
 
 
 def _rate(text: str) -> float | str:

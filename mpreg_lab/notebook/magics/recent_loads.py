@@ -35,6 +35,12 @@ def named(notebook: Notebook, word: str | None, cluster: str | None) -> LoadResu
     return None if has_later_run else result
 
 
+def is_comparison(value: object) -> bool:
+    """Whether a value is a comparison of load tests."""
+    module = sys.modules.get("mpreg_lab.load.result")
+    return module is not None and isinstance(value, module.LoadComparison)
+
+
 def compared(notebook: Notebook, before: str | None, after: str | None, cluster: str | None) -> LoadComparison | None:
     """Return the comparison that `%mpreg compare` asks for. None: it is about runs."""
     first, second = named(notebook, before, cluster), named(notebook, after, cluster)

@@ -112,18 +112,24 @@ def run_page(
         figures: Those that the steps have shown, as data URIs.
     """
     title = escape(line(record.name) or "Workflow")
-    head = [f"<h1>{title}</h1>"]
-    if record.began_at is not None:
-        began = datetime.fromtimestamp(int(record.began_at), UTC).astimezone()
-        head.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
-    if text := Mask()(plain(source).strip("\n") or _outline(record)):
-        is_open = " open" * (text.count("\n") < _OPEN_LINES)
-        summary = "Source" if source else "Outline"
-        head.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
+    text = plain(source).strip("\n") or _outline(record)
+    head = [f"<h1>{title}</h1>", origin_html(record.began_at, text, "Source" if source else "Outline")]
     # A cell has these sentences above its view, whose header has them only as a tooltip.
     head += [f'<p style="{_WARNING}">{escape(Mask().message(plain(notice.text)))}</p>' for notice in notices_of(record)]
     view = run_html(record, results, rich=True, variables=variables, figures=figures)
     return page(title, f"<header>{''.join(head)}</header>{view}")
+
+
+def origin_html(began_at: float | None, source: str, summary: str = "Source") -> str:
+    """Return the date and the code for the header of a report, as far as they are known."""
+    parts = []
+    if began_at is not None:
+        began = datetime.fromtimestamp(int(began_at), UTC).astimezone()
+        parts.append(f'<p>Run on <time datetime="{began.isoformat()}">{began:%Y-%m-%d at %H:%M %Z}</time></p>')
+    if text := Mask()(source):
+        is_open = " open" * (text.count("\n") < _OPEN_LINES)
+        parts.append(f"<details{is_open}><summary>{summary}</summary><pre>{escape(text)}</pre></details>")
+    return "".join(parts)
 
 
 def page(title: str, body: str) -> str:

@@ -67,7 +67,8 @@ class Gain:
         # The times of cached iterations are not known.
         is_loss = not self.cached and _CLEAR * most_s <= cell_s
         loss = f", slower than the estimated {seconds(most_s)} without the magic" if is_loss else ""
-        start = f" ({seconds(self.start_s)} to start)" if self.start_s >= NOTABLE_START_S else ""
+        start_s = self.start_s + own_s  # No line has the time in which a first cell imports the magic and its view.
+        start = f" ({seconds(start_s)} to start)" if start_s >= NOTABLE_START_S else ""
         return Verdict(self._counts(), f"in {seconds(cell_s)}{loss}{start}", not is_loss)
 
     def _counts(self) -> str:

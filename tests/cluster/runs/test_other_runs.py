@@ -38,6 +38,8 @@ def test_runs_of_other_programs_are_listed_with_their_results(options: dict[str,
         first, second = cluster.other_runs
         assert list(first.record.steps) == ["a", "b"]
         assert (first.status, second["x"]) == (RunStatus.DONE, "from a client")
+        assert second.record.name.startswith("echo (other program, ")
+        assert cluster.runs[0].record.began_at <= first.record.began_at <= second.record.began_at
         assert list(cluster.runs[0].record.steps) == ["own"]
         assert [len(runs) for runs in (cluster.runs, cluster.runs + cluster.other_runs)] == [1, 3]
 

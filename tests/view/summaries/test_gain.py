@@ -24,6 +24,12 @@ def test_the_line_has_the_counts_the_time_and_the_start_but_claims_no_gain():
     assert gain.verdict(6.0) == ("11 iterations on 2 processes", "in 6.0 s (1.0 s to start)", True)
 
 
+def test_the_time_before_the_first_line_belongs_to_the_start():
+    gain = gain_of(6.0, [1.0] * 10, start_s=1.0)
+
+    assert gain.verdict(8.5, own_s=2.5).times == "in 8.5 s (3.5 s to start)"
+
+
 def test_the_other_lines_of_the_cell_count():
     assert "slower than the estimated 15.0 s" in str(gain_of(20.0, [1.0] * 10).verdict(25.0))
 
