@@ -11,11 +11,13 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import examples
+from mpreg_lab.client import exports
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.history import Runs, SavedRun
 from mpreg_lab.client.runs import failed_items
@@ -666,6 +668,8 @@ def _export(
     if not is_comparison:
         exported = recent_loads.named(notebook, None if run == "-1" else run, cluster) or notebook.run(run, cluster)
     write = getattr(exported, f"to_{name}", None)
+    if isinstance(exported, Comparison):
+        write = partial(exports.exported, exported._document())
     if is_comparison:
         what = "the comparison, for any browser"
         if name != "html":

@@ -13,7 +13,6 @@ from numbers import Number
 from typing import TYPE_CHECKING, Any, Literal, NamedTuple
 
 from mpreg_lab.errors import require
-from mpreg_lab.support.files import AnyPath, write_text
 from mpreg_lab.types import ATOMS, FunctionName, StepName
 from mpreg_lab.view.drawing.charts import INK, LEFT, ROW, WIDTH, Chart
 from mpreg_lab.view.drawing.graph import EDGE
@@ -22,7 +21,6 @@ from mpreg_lab.view.formats.values import data_uri
 from mpreg_lab.view.summaries.cell_lines import variable_of, visible_results
 from mpreg_lab.view.summaries.tables import data_frame
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus
-from mpreg_lab.workflow.steps import masking
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.text import whole
@@ -216,12 +214,9 @@ class Comparison:
             chart.add("text", _signed(pair.difference_s or 0.0), class_="r", x=WIDTH, y=y + 4)
         return chart.document(bottom + 22, "Comparison")
 
-    def to_html(self, path: AnyPath | None = None) -> str:
-        """Return the tables and the figure as one HTML document. With a path, also write it."""
-        text = page("Runs compared", f"<header><h1>Runs compared</h1></header>{self._repr_html_()}")
-        if path is not None:
-            write_text(path, text, private=not masking.is_on)
-        return text
+    def _document(self) -> str:
+        """Return the tables and the figure as one HTML document."""
+        return page("Runs compared", f"<header><h1>Runs compared</h1></header>{self._repr_html_()}")
 
     def __repr__(self) -> str:
         # Contains no times, so that it is reproducible.
