@@ -44,8 +44,9 @@ def test_the_third_cell_becomes_outdated_and_a_saved_notebook_has_graph_warnings
     assert lab.run_cell(1)
 
     expect(third).to_have_class(OUTDATED)
-    expect(graph.locator(".mpreg-headline")).to_have_text("5 cells: 3 done, 2 outdated")
-    expect(graph.locator(".mpreg-alert")).to_have_text("Run in this order: [3], [4]")
+    # A run from the top would give `raw` the first LIMIT, and end with the second.
+    expect(graph.locator(".mpreg-headline")).to_have_text("4 cells: 1 done, 3 outdated")
+    expect(graph.locator(".mpreg-alert")).to_have_text("Run in this order: [1], [7], [3], [4], [6]")
     header = lab.output(3).locator(".mpreg-header")
     expect(header).to_contain_text("Outdated: cell [7] has computed raw again")
     expect(header.locator(".mpreg-head-mark svg")).to_have_class(OUTDATED)
