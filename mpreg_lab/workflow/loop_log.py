@@ -58,6 +58,21 @@ class LoggedIteration:
 
 
 @dataclass(slots=True)
+class InnerLoop:
+    """The loop inside an iteration, whose iterations are the rows of the table.
+
+    Attributes:
+        variables: Those of the outer iteration.
+        count: How many numbers of the outer log it stands for.
+        log: None: its iterations were not seen.
+    """
+
+    variables: Cells
+    count: int
+    log: LoopLog | None = None
+
+
+@dataclass(slots=True)
 class Timings:
     """The durations of some iterations, as sums."""
 
@@ -83,6 +98,10 @@ class LoopLog:
         start_s: The time until the nodes were ready.
         threads: How many iterations could run at once on threads of the notebook. 0: they ran in other processes.
         has_own_bar: Whether the user's code shows a progress bar.
+        inner: The inner loops of a sweep, by the numbers of their iterations.
+        outer: The log that has this one as an inner loop.
+        combinations: The variables and results of a comprehension, if its iterations do not have them one by one.
+        lacking: What its table lacks, apart from iterations without an entry. May be empty.
     """
 
     title: str
@@ -103,3 +122,12 @@ class LoopLog:
     threads: int = 0
     has_own_bar: bool = False
     reused: int = 0
+    inner: dict[int, InnerLoop] | None = None
+    outer: LoopLog | None = None
+    combinations: Sequence[tuple[Cells, Cells]] | None = None
+    lacking: str = ""
+
+    @property
+    def outermost(self) -> LoopLog:
+        """The log of the whole sweep."""
+        return self if self.outer is None else self.outer.outermost

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import ast
 from collections.abc import Mapping, Sequence
 from itertools import islice
 from typing import Any
 
 from msgspec.structs import replace
 
-from mpreg_lab.parallel_loops.runtime.reporting.logbook import MOST_ENTRIES
+from mpreg_lab.parallel_loops.runtime.reporting.combinations import combinations_of
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import MOST_COMBINATIONS, MOST_ENTRIES
 from mpreg_lab.view.formats.cells import cells_of
 from mpreg_lab.view.summaries.cell_lines import by_lines, code_of
 from mpreg_lab.view.summaries.iterations import IterationsRecord
@@ -51,6 +53,8 @@ def observed_steps(stretch: Stretch, text: CellText, variables: Mapping[str, Any
             states = [record.table.state(record.steps[step]._key) for step in group.steps]
             values = [] if variables is None else [variables.get(name) for name in text.statements[found[-1]].writes]
             iterations = _iterations(record, group, states, text.nodes[found[-1]].lineno, values)
+            if variables is not None and values:
+                _add_inner_results(iterations.log, text.nodes[found[-1]], values[-1], variables)
             loops.append(ObservedLoop(found[-1], _work_of(record, group), iterations, 1))
             for position in found:
                 parts[position].append(_together(states))
@@ -67,6 +71,20 @@ def observed_steps(stretch: Stretch, text: CellText, variables: Mapping[str, Any
         for position in stretch.positions
     }
     return ObservedSteps(record.began_at, found_states, calls, loops)
+
+
+def _add_inner_results(log: LoopLog, statement: ast.stmt, value: object, variables: Mapping[str, Any]) -> None:
+    """Give each result of `[[f(a, b) for b in B] for a in A]` a row."""
+    match statement:
+        case ast.Assign(_, ast.ListComp(ast.ListComp()) | ast.DictComp(_, ast.ListComp() | ast.DictComp()) as node):
+            if rows := combinations_of(node, value, variables, MOST_COMBINATIONS):
+                log.combinations = [
+                    (
+                        {key: cell for pair in setting.items() for key, cell in cells_of(*pair).items()},
+                        cells_of("result", result),
+                    )
+                    for setting, result in rows
+                ]
 
 
 def _state_of(own: list[StepState], parts: list[StepState], *, is_awaited: bool) -> StepState:

@@ -29,6 +29,7 @@ from mpreg_lab.view.reports.results_tab import (
 )
 from mpreg_lab.view.summaries.cell_lines import code_of
 from mpreg_lab.view.summaries.item_tables import ItemTable, export_items
+from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.tables import results_of_steps
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
@@ -87,7 +88,7 @@ class CellVariables:
 
     def saved(self, record: ObservedRecord) -> SavedVariables:
         """Return the list and the charts for a saved notebook or a report."""
-        charts = {name: saved_chart(iterations.item_table()) for name, iterations in record.loops.items()}
+        charts = {name: saved_chart(iterations.item_table()) for name, iterations in _sweeps(record).items()}
         variables, omitted = self._listed(record, shows_numbers=False)
         return SavedVariables(variables, omitted, {name: chart for name, chart in charts.items() if chart is not None})
 
@@ -102,9 +103,11 @@ class CellVariables:
                 variables.append(Variable(name, line(name), status, heading.type_name, size, row))
             elif not status.succeeded:
                 variables.append(Variable(name, line(name), status, step=row))
-        for name, iterations in record.loops.items():
-            status = StepStatus(iterations.status)
-            variables.append(Variable(name, code_of(record, name), status, _FAN_OUT, counted(iterations.total, "item")))
+        for name, iterations in _sweeps(record).items():
+            status = StepStatus(iterations.log.outermost.status)
+            variables.append(
+                Variable(name, code_of(record, name), status, _FAN_OUT, counted(iterations.row_count, "item"))
+            )
         return variables[-_MOST_VARIABLES:], max(0, len(variables) - _MOST_VARIABLES)
 
     def _page_of_value(self, record: ObservedRecord, query: ResultsQuery) -> ResultsPage:
@@ -167,8 +170,17 @@ def _item_table(record: ObservedRecord, name: str) -> ItemTable:
     """Return the table of a loop, whose items refer to the rows of the cell's record."""
     table = record.loops[name].item_table()
     steps = record.members(StepName(name))
-    items = [item._replace(step=record.steps[step]) for item, step in zip(table.items, steps, strict=True)]
-    return ItemTable(name, items, table.total, table.noun)
+    items = [
+        item._replace(step=record.steps[steps[item.step._key]]) if item.step is not None and item.is_in_view else item
+        for item in table.items
+    ]
+    return table._replace(name=name, items=items)
+
+
+def _sweeps(record: ObservedRecord) -> dict[str, IterationsRecord]:
+    """Return the loops with different tables. Nested ones share theirs, which the outermost stands for."""
+    first = {id(each.log.outermost): name for name, each in reversed(record.loops.items())}
+    return {name: each for name, each in record.loops.items() if name in first.values()}
 
 
 class ObservedRun(SavedRun):
@@ -193,6 +205,7 @@ class ObservedRun(SavedRun):
 
         Args:
             fan_out: A variable that a parallel loop fills. The table then has its iterations, with their small results.
+                If it is partial, `attrs["note"]` says what it lacks.
         """
         return super().frame() if fan_out is None else self.record.loops[self._fan_out(fan_out).name].frame()
 

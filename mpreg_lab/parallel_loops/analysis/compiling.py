@@ -19,6 +19,7 @@ from .accesses import Cost
 from .division import HOISTED, DividedLoop, Line, LoopPart, WithoutAnnotations, lines_in
 from .liveness import bound_by, jumps_in
 from .overtaking import overtaken_lines
+from .sweep_levels import place_of_loop
 
 Node = TypeVar("Node", bound=ast.AST)
 
@@ -322,18 +323,19 @@ class _Replay:
             return [self._guarded(node, line)]
         if isinstance(node, ast.For) and line.catches_own_errors:
             # With its own iterator, the notebook can go on after it has left the path of the work.
-            body = [_tell("take"), self._either(line.blocks[0])]
-            return [_at(node, _tell("take")), _at(node, ast.For(node.target, node.iter, body, [_tell("take")]))]
+            body = [_noting_row(line, goes_on=True), _tell("take"), self._either(line.blocks[0])]
+            loop = _at(node, ast.For(node.target, node.iter, body, [_tell("take")]))
+            return [_at(node, _tell("take")), loop, _noting_row(line, goes_on=False)]
         blocks = [self.block(block) for block in line.blocks]
         match node:
             case ast.If():
                 return [_at(node, ast.If(_call("take"), *blocks))]
-            case ast.For() | ast.While():
-                first = [_at(node, _tell("take"))] if isinstance(node, ast.For) else []
-                return [
-                    *first,
-                    *_while(node, [], _call("take"), blocks[0], blocks[1], f"<local {next(self._numbers)}>"),
-                ]
+            case ast.For():
+                body = [_noting_row(line, goes_on=True), *blocks[0]]
+                rounds = _while(node, [], _call("take"), body, blocks[1], f"<local {next(self._numbers)}>")
+                return [_at(node, _tell("take")), *rounds, _noting_row(line, goes_on=False)]
+            case ast.While():
+                return _while(node, [], _call("take"), blocks[0], blocks[1], f"<local {next(self._numbers)}>")
             case ast.With():
                 # A context without a variable, such as `torch.no_grad()`, is a setting that holds here too.
                 items = [ast.withitem(_call("inside")), *(item for item in node.items if item.optional_vars is None)]
@@ -346,6 +348,18 @@ class _Replay:
         blocks = [self.block(line.blocks[0]), *([self._either(block)] if block else [] for block in line.blocks[1:])]
         guard = [ast.withitem(_call("guard"))]
         return _try(node, [[_at(node, ast.With(guard, block))] if block else [] for block in blocks])
+
+
+def _noting_row(line: Line, *, goes_on: bool) -> ast.stmt:
+    """Return the code that tells the log of the beginning of an inner iteration, or of the end of the last one."""
+    here = {
+        name
+        for each in lines_in([line])
+        if each.part is not LoopPart.WORK and not each.blocks
+        for name in bound_by(each.node)
+    }
+    place = ast.Tuple([ast.Constant(number) for number in place_of_loop(line.original)], ast.Load())
+    return _at(line.node, _tell("note_row", place, _texts(bound_by(line.original) - here), ast.Constant(goes_on)))
 
 
 def _may_diverge(line: Line) -> bool:

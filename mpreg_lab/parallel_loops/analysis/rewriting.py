@@ -28,7 +28,7 @@ import builtins
 import copy
 from collections.abc import Callable
 from dataclasses import dataclass
-from functools import cached_property
+from functools import cached_property, partial
 from types import CodeType
 from typing import Any, Literal, cast
 
@@ -40,6 +40,7 @@ from mpreg_lab.values.inspection.texts import names_in
 from .declarations import with_globals_first
 from .division import obstacle_in
 from .liveness import bound_by, jumps_in, named_first, statements_in
+from .sweep_levels import sweep_levels, with_watched_levels
 
 SITES, CLOCK = "__mpreg_sites__", "__mpreg_clock__"
 """The built-in names that a rewritten cell uses."""
@@ -211,6 +212,7 @@ class _Rewriter(ast.NodeTransformer):
         self._is_function = local_names is not None
         self._local_names = local_names or frozenset()
         self._depth = 0
+        self._inner_levels: set[ast.For] = set()
         self._deepest = min(_DEEPEST, (_MOST_BLOCKS - _nested_blocks(cell)) // 2)
 
     def with_callees(self, code: Any) -> Any:
@@ -256,6 +258,10 @@ class _Rewriter(ast.NodeTransformer):
         if not has_plain_targets(node):
             obstacle = Reason(node.lineno, f"assigns each item to {ast.unparse(node.target)}", Cause.TARGET)
         number = self._register(WrittenLoop("for", original, obstacle, local_names=self._local_names))
+        self._inner_levels.update(() if self._is_function else sweep_levels(node)[1:])
+        resting: ast.stmt = original
+        if node in self._inner_levels:
+            (resting,) = with_watched_levels([original], sweep_levels(original), partial(_field, number, "watch"))
         self.generic_visit(node)
         items = self._sources(number, node.iter) if obstacle is None else node.iter
 
@@ -267,7 +273,7 @@ class _Rewriter(ast.NodeTransformer):
         first = _taking_over(number, original) if self._is_function else []
         end = ast.If(_field(number, "has_ended"), [ast.Break()], [])
         loop = ast.While(_call(number, "advance"), [*first, end, choice, ast.Break()], self.with_callees(node.orelse))
-        return _with_site(number, original, [ast.Expr(_call(number, "begin", items)), loop])
+        return _with_site(number, resting, [ast.Expr(_call(number, "begin", items)), loop])
 
     def _brief_body(self, original: ast.For, rewritten: ast.For) -> list[ast.stmt]:
         """Return the body for brief iterations. An inner loop that each of them runs must be brief too."""

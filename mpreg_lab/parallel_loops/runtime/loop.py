@@ -11,6 +11,7 @@ for nodes is imported only when a loop needs it.
 
 from __future__ import annotations
 
+import ast
 import contextvars
 import sys
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -24,6 +25,7 @@ from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression, compile_plain, compile_unpacking
 from mpreg_lab.parallel_loops.analysis.rewriting import ADD
+from mpreg_lab.parallel_loops.analysis.sweep_levels import with_watched_levels
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
 from mpreg_lab.parallel_loops.runtime.planning.meter import Meter, Stopwatch
@@ -58,6 +60,7 @@ _FEWEST_STRETCHES = 32
 _MOST_LOGGED_IN_VAIN = 200
 """Only a loop that uses nodes shows its log. One that is not prepared after so many brief iterations rarely does."""
 _END: Any = object()
+_WATCH = "<watch>"
 
 
 @dataclass
@@ -154,8 +157,9 @@ class LoopExecution:
     def begin_stretch(self) -> None:
         """Begin to measure the next `size` iterations in the notebook."""
         self.logbook.begin_stretch()
-        is_sweep = self.logbook.is_sweep
-        self.logbook.is_detailed &= is_sweep or self.reason is None or self.has_used_nodes
+        is_sweep = self.logbook.is_listed
+        may_use_nodes = self.reason is None or self.has_used_nodes or bool(self.logbook.inner_levels)
+        self.logbook.is_detailed &= is_sweep or may_use_nodes
         if self.logbook.is_detailed and self.iteration_s < _STRETCH_S and not is_sweep:
             is_in_vain = self.has_stayed_before or self.planner.done > _MOST_LOGGED_IN_VAIN
             will_stay = self.planner.prepared is None and is_in_vain
@@ -372,10 +376,15 @@ class LoopExecution:
 
         @cache
         def function() -> FunctionType:
-            code = compile_plain(
-                prepared.levels[-1].body, parameters, self._origin, is_comprehension=private is not None
-            )
-            return FunctionType(code, self._variables)
+            statements = prepared.levels[-1].body
+            if private is not None:
+                return FunctionType(
+                    compile_plain(statements, parameters, self._origin, is_comprehension=True), self._variables
+                )
+            if levels := self.logbook.inner_levels:
+                statements = with_watched_levels(statements, levels, partial(ast.Name, _WATCH, ast.Load()))
+            code = compile_plain(statements, [_WATCH] if levels else [], self._origin, is_comprehension=False)
+            return FunctionType(code, self._variables, argdefs=(self.logbook.watch_inner,) if levels else None)
 
         def body(variables: Mapping[str, Any]) -> Callable[[], object]:
             if private is not None:
@@ -419,7 +428,7 @@ class LoopExecution:
         if len(prepared.levels) > 1:  # The run counts other iterations than the loop does.
             meter = Meter(busy=meter.busy, variables_pass_s=meter.variables_pass_s, is_prepared=True)
         expected = planner.iterations_left(prepared.levels)
-        self.logbook.begin_run(planner.done, planner.left, expected)
+        self.logbook.begin_run(planner.done, planner.left, expected, prepared.levels)
         self.logbook.log.has_own_bar |= self.sources.has_bar
         reader = Prefetcher(prepared, iterations, source=source, is_predicted=is_predicted, expected=expected)
         self.parallel_run = ParallelRun(prepared, reader, self.nodes, meter, course)

@@ -13,6 +13,7 @@ from mpreg_lab.view.formats.style import line
 from mpreg_lab.view.summaries.sweep_columns import dates_of
 
 _MOST_TICKS = 7
+_LONGEST_LABEL = 6
 _MARGIN = 0.05
 """The share of the range that stays free at each end, so that no point lies on the edge."""
 
@@ -38,6 +39,17 @@ def value_text(cell: Cell) -> str:
     if type(cell) is float:
         return float_text(cell).replace("e-0", "e-")
     return line(str(cell).removesuffix(" 00:00:00"), 40)  # The days of pandas have a time.
+
+
+def _brief_text(cell: Cell) -> str:
+    """Return a label that fits below a column, such as `4.6e-4` for a value of `np.logspace`."""
+    text = value_text(cell)
+    if type(cell) is not float or len(text) <= _LONGEST_LABEL or not is_drawable(cell):
+        return text
+    if 0.01 <= abs(cell) < 1e6:
+        return number_text(cell, 3)
+    digits, _, power = f"{cell:.1e}".partition("e")
+    return f"{digits.removesuffix('.0')}e{int(power)}"
 
 
 def round_step(width: float) -> float:
@@ -115,5 +127,7 @@ class NameScale:
     def axis(self, title: str, most_labels: int) -> Axis:
         """Return the axis. If there are too many values, only every n-th has a label."""
         stride = math.ceil(len(self._places) / most_labels)
-        labels = [AxisLabel(self.at(cell), value_text(cell)) for cell in list(self._places)[::stride]]
+        cells = list(self._places)[::stride]
+        as_text = _brief_text if len(set(map(_brief_text, self._places))) == len(self._places) else value_text
+        labels = [AxisLabel(self.at(cell), as_text(cell)) for cell in cells]
         return Axis(title, labels, has_grid=False, room=round(self.room * stride, 4))

@@ -1,13 +1,13 @@
-"""The captions of sweeps, which users quote: the best items with their ties, in numbers that do not flatter them."""
+"""The captions of sweeps, which users quote: the best items with their ties, in the numbers of their table."""
 
 from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from decimal import ROUND_CEILING, ROUND_FLOOR, Context, Decimal
+from decimal import ROUND_FLOOR, Context
 
 from mpreg_lab.view.formats.cells import Cell
-from mpreg_lab.view.formats.spreads import SHORT_NUMBER, float_text, number_text
+from mpreg_lab.view.formats.spreads import float_text, number_text
 from mpreg_lab.view.formats.style import counted
 
 from .axes import value_text
@@ -62,18 +62,9 @@ def _without_noise(value: float) -> float:
 
 
 def reached_text(value: float, runner_up: float) -> str:
-    """Return an extreme result. A long one is rounded towards the next best, but never as far as that."""
-    exact = repr(_without_noise(value)).removesuffix(".0")
-    if type(value) is int or len(exact) <= SHORT_NUMBER:
-        return exact
-    is_highest = value > runner_up
-    number = Decimal(exact)
-    with_cents = number.adjusted() + 3
-    for digits in range(max(6, with_cents), 16):
-        rounded = float(Context(digits, ROUND_FLOOR if is_highest else ROUND_CEILING).plus(number))
-        if rounded > runner_up if is_highest else rounded < runner_up:
-            return repr(rounded)
-    return exact
+    """Return an extreme result as its table has it, or with all digits if it looks like the next best there."""
+    text = result_text(value)
+    return repr(_without_noise(value)).removesuffix(".0") if text == result_text(runner_up) else text
 
 
 def distribution_text(results: Sequence[float]) -> str:

@@ -170,12 +170,15 @@ class _Plot(NamedTuple):
     note: str = ""
 
 
-def sweep_chart(columns: Columns, query: ChartQuery | None = None, name: str = "") -> SweepChart | None:
+def sweep_chart(
+    columns: Columns, query: ChartQuery | None = None, name: str = "", *, is_partial: bool = False
+) -> SweepChart | None:
     """Return the chart of a table. None if none of its results is a finite number.
 
     Args:
         query: The choices of the user. None: the chart has no menus, so it gets panels.
         name: That of the fan-out.
+        is_partial: Whether the table lacks results, so that the best one is not known.
     """
     columns = with_numbers(columns)
     chosen = chart_columns(columns, query or ChartQuery())
@@ -187,7 +190,7 @@ def sweep_chart(columns: Columns, query: ChartQuery | None = None, name: str = "
         sweep, points = _sweep(columns, msgspec.structs.replace(chosen, first="", second=""), wants_lowest=False)
     if not sweep.means:
         return None
-    summary = extremes_text(sweep.names, sweep.means)
+    summary = "" if is_partial else extremes_text(sweep.names, sweep.means)
     if not sweep.chosen.first:
         summary = f"{distribution_text(sweep.results)} {summary}".strip()
     further = _further(columns, sweep)
@@ -204,7 +207,7 @@ def sweep_chart(columns: Columns, query: ChartQuery | None = None, name: str = "
         chart = msgspec.structs.replace(first, panels=panels, note=note.strip())
     is_guessed = query is not None and end is None and any(each.name not in query.fixed for each in selectors)
     guess = "The menus begin at the highest result, which may not be the best." if is_guessed else ""
-    note = " ".join(filter(None, (guess, chart.note, _single_items(columns, sweep))))
+    note = " ".join(filter(None, (guess, chart.note, "" if is_partial else _single_items(columns, sweep))))
     return msgspec.structs.replace(chart, summary=summary, note=note, selectors=selectors)
 
 

@@ -15,7 +15,9 @@ from typing import Any
 
 Cell = str | int | float | None
 
-MOST_COLUMNS = 12
+MOST_COLUMNS = 50
+MOST_PARTS = 12
+"""A longer tuple or Series is data, and gets one cell. The keys of a dict are names, so it can have more."""
 _LONGEST_TEXT = 100
 _MOST_NUMBERS = 10
 """So many items of a list or an array are shown."""
@@ -78,10 +80,10 @@ def _cells_of(name: str, value: Any, to_cell: Callable[[Any], Cell]) -> dict[str
 
 def _parts_of(name: str, value: Any) -> list[tuple[str, Any]]:
     kind = type(value)
-    if issubclass(kind, tuple) and tuple.__len__(value) <= MOST_COLUMNS:
-        headings = getattr(kind, "_fields", None) or [f"{name}[{at}]" for at in range(MOST_COLUMNS)]
+    if issubclass(kind, tuple) and tuple.__len__(value) <= MOST_PARTS:
+        headings = getattr(kind, "_fields", None) or [f"{name}[{at}]" for at in range(MOST_PARTS)]
         return list(zip(headings, tuple.__iter__(value), strict=False))
-    if kind.__name__ == "Series" and kind.__module__.startswith("pandas") and len(value) <= MOST_COLUMNS:
+    if kind.__name__ == "Series" and kind.__module__.startswith("pandas") and len(value) <= MOST_PARTS:
         value = dict(zip(_labels_of(value.index), value.tolist(), strict=True))
     if "__dataclass_fields__" in vars(kind) and kind.__dictoffset__:
         value = object.__getattribute__(value, "__dict__")

@@ -17,6 +17,8 @@ from mpreg_lab.view.formats.exports import Export, Target
 from mpreg_lab.view.formats.row_queries import note_on_filter
 from mpreg_lab.view.formats.style import counted
 from mpreg_lab.view.summaries.item_tables import (
+    ChartQuery,
+    Columns,
     Item,
     ItemPage,
     ItemQuery,
@@ -28,6 +30,7 @@ from mpreg_lab.view.summaries.item_tables import (
 from mpreg_lab.view.summaries.iterations import IterationsRecord
 from mpreg_lab.workflow.record import RunRecord, StepStatus
 
+_FINISHED = {status for status in StepStatus if status.succeeded} | {StepStatus.FAILED}
 _MOST_SAVED = 2000
 """A larger fan-out has a chart only in the tab Results, because a cell must not wait for it."""
 
@@ -121,21 +124,23 @@ def page_of_items(table: ItemTable, query: ItemQuery, variables: Sequence[Variab
     cells = list(whole.cells.values())
     if unread := note_on_filter(query.words, list(whole.cells), lambda at, rows: cells[at][: len(rows)], len(cells[0])):
         items = msgspec.structs.replace(items, note=f"{items.note}. {unread}")
-    chart = _with_coverage(sweep_chart(columns, query.chart, table.name), table)
+    chart = _chart_of(table, columns, query.chart)
     return ResultsPage(list(variables), table.name, items, chart, is_loading=table.is_loading)
 
 
 def saved_chart(table: ItemTable) -> SweepChart | None:
     """Return the chart of a fan-out for a page without a kernel."""
-    return _with_coverage(sweep_chart(columns_of(table.items, table.name), name=table.name), table)
+    return _chart_of(table, columns_of(table.items, table.name), None)
 
 
-def _with_coverage(chart: SweepChart | None, table: ItemTable) -> SweepChart | None:
-    """Say if a chart lacks items. Its highest result may then not be that of the loop."""
-    if chart is None or len(table.items) >= table.total:
-        return chart
-    lacking = f"It covers only {len(table.items):,} of {counted(table.total, table.noun)}."
-    return msgspec.structs.replace(chart, note=f"{lacking} {chart.note}".strip())
+def _chart_of(table: ItemTable, columns: Columns, query: ChartQuery | None) -> SweepChart | None:
+    """Return a chart. If it lacks items, it says so and names no best, because one of these could be better."""
+    unfinished = sum(item.step is not None and item.step.status not in _FINISHED for item in table.items)
+    coverage = table.coverage
+    if not coverage and unfinished:
+        coverage = f"It covers only {len(table.items) - unfinished:,} of {counted(table.total, table.noun)}."
+    chart = sweep_chart(columns, query, table.name, is_partial=bool(coverage) or table.is_loading)
+    return chart and msgspec.structs.replace(chart, note=f"{coverage} {chart.note}".strip())
 
 
 def chart_of_result(record: RunRecord, name: str, results: Mapping[str, object]) -> SweepChart | None:

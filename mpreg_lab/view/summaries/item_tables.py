@@ -25,12 +25,17 @@ from .reasons import reason_of, saved_s
 
 
 class Item(NamedTuple):
-    """An item of a fan-out, or an iteration of a loop. `step` is None if it has no step of its own."""
+    """An item of a fan-out, or an iteration of a loop. `step` is None if it has no step of its own.
+
+    Attributes:
+        is_in_view: Whether the view has its step. That of another inner loop only gives it a time and a status.
+    """
 
     position: int
     step: StepRecord | None
     variables: Mapping[str, Cell]
     results: Mapping[str, Cell]
+    is_in_view: bool = True
 
 
 class ChartQuery(msgspec.Struct, frozen=True):
@@ -98,6 +103,7 @@ class ItemTable(NamedTuple):
 
     Attributes:
         lacks_results: Whether a remark stands for some results of an export.
+        lacking: What it lacks apart from the last items, such as `some combinations`. May be empty.
     """
 
     name: str
@@ -106,6 +112,14 @@ class ItemTable(NamedTuple):
     noun: str = "item"
     is_loading: bool = False
     lacks_results: bool = False
+    lacking: str = ""
+
+    @property
+    def coverage(self) -> str:
+        """What it lacks, as a sentence. Empty if it has all rows."""
+        if len(self.items) < self.total:
+            return f"It covers only {len(self.items):,} of {counted(self.total, self.noun)}."
+        return f"It is partial, and lacks {self.lacking}." if self.lacking else ""
 
 
 class Columns(NamedTuple):
@@ -169,6 +183,8 @@ def export_items(table: ItemTable, whole: ItemTable, query: ItemQuery, target: T
     found = export(headings, [list(zip(*rows, strict=True))], len(rows), target, code, mask)
     if len(table.items) < table.total:
         return Export(found.text, f"{found.note} {lacking}")
+    if table.lacking:
+        return Export(found.text, f"{found.note} {table.coverage}")
     if found.text and (whole.lacks_results or _has_summaries(whole.items, table.items)):
         return Export(found.text, f"{found.note} Long values are shortened or missing. For whole ones: {code}")
     return found
@@ -272,7 +288,7 @@ def _add_columns(columns: dict[str, list[Cell]], rows: Sequence[Mapping[str, Cel
 def _row(item: Item, texts: list[str]) -> ItemRow:
     if item.step is None:
         return ItemRow(item.position, None, StepStatus.DONE, texts)
-    return ItemRow(item.position, item.step._key, item.step.status, texts)
+    return ItemRow(item.position, item.step._key if item.is_in_view else None, item.step.status, texts)
 
 
 def _texts(columns: Columns, at: int) -> list[str]:
@@ -310,6 +326,8 @@ def _note(table: ItemTable, matching: int, shown: int) -> str:
         note = f"{matching:,} of {note}"
     if shown < matching:
         note += f", {shown:,} are shown"
+    if table.lacking:
+        note += f". Partial: it lacks {table.lacking}"
     if table.is_loading:
         note += ". Loading results…"
     return note

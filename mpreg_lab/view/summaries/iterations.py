@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections.abc import Iterator, Mapping, Sequence
 from itertools import accumulate
 from typing import TYPE_CHECKING
 
@@ -16,10 +17,10 @@ from mpreg_lab.workflow.cache_notes import CacheNote, Reason, ReasonKind
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.loop_log import LoggedBatch, LoggedIteration, LoopLog
 from mpreg_lab.workflow.model import Group
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepStatus, StepTable, Usage
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord, StepState, StepStatus, StepTable, Usage
 
 from .item_tables import Item, ItemTable
-from .tables import items_frame
+from .tables import combinations_frame
 
 if TYPE_CHECKING:
     import pandas as pd
@@ -68,9 +69,7 @@ class IterationsRecord(RunRecord):
         self.nodes = (_NOTEBOOK,) if _NOTEBOOK in table.node else ()
 
     def _parameters(self) -> dict[str, tuple[Cell, ...]]:
-        rows = [iteration.variables for _, iteration in self.logged]
-        names = list(dict.fromkeys(name for row in rows for name in row))[:MOST_COLUMNS]
-        return {line(name): tuple([_as_parameter(row.get(name)) for row in rows]) for name in names}
+        return _as_parameters([iteration.variables for _, iteration in self.logged])
 
     def _fill_from_notebook(self, row: int, iteration: LoggedIteration) -> None:
         table = self.table
@@ -161,6 +160,11 @@ class IterationsRecord(RunRecord):
         return total_of(self.log)
 
     @property
+    def row_count(self) -> int:
+        """The number of all combinations of its sweep, as far as it is known."""
+        return _row_count(self.log.outermost)
+
+    @property
     def summary(self) -> str:
         log = self.log
         counts = {"done": log.done - log.cached, "cached": log.cached, "failed": int(log.failure is not None)}
@@ -174,19 +178,69 @@ class IterationsRecord(RunRecord):
         return {self._header: [iteration.results or {} for _, iteration in self.logged]}
 
     def frame(self) -> pd.DataFrame:
-        """Return a row for each iteration, with its variables and its small results."""
-        variables = self._parameters()
-        results = [iteration.results or {} for _, iteration in self.logged]
-        names = dict.fromkeys(name for cells in results for name in cells if name not in variables)
-        rows = {row: {name: cells.get(name) for name in names} for row, cells in enumerate(results)}
-        return items_frame(self, self.table.names, variables, rows)
+        """Return a row for each combination, with its variables and its small results.
+
+        If it lacks some, `attrs["note"]` says so.
+        """
+        table = self.item_table()
+        variables = _as_parameters([item.variables for item in table.items])
+        names = dict.fromkeys(name for item in table.items for name in item.results if name not in variables)
+        results = {name: [item.results.get(name) for item in table.items] for name in names}
+        steps = [item.step for item in table.items if item.step is not None]
+        found = combinations_frame(self, steps, len(table.items), variables | results)
+        if table.coverage:
+            found.attrs["note"] = table.coverage
+        return found
 
     def item_table(self) -> ItemTable:
-        """Return the table of the tab Results."""
-        items = []
-        for row, (number, iteration) in enumerate(self.logged):
-            items.append(Item(number, StepRecord(self.table, row), iteration.variables, iteration.results or {}))
-        return ItemTable(self._header, items, self.total, self.noun)
+        """Return the table of the tab Results. That of an inner loop has the whole sweep."""
+        log = self.log.outermost
+        if log.combinations is not None:
+            items = [Item(number, None, *row) for number, row in enumerate(log.combinations)]
+            return ItemTable(self._header, items, len(items), self.noun)
+        lacking: list[str] = []
+        items = list(self._rows(log, None, lacking))
+        if not log.inner:
+            return ItemTable(self._header, items, total_of(log), self.noun, lacking=next(iter(lacking), ""))
+        if log.status != "done" and total_of(log) > log.done + (log.failure is not None):
+            lacking.append("the combinations that have not run")
+        items = [item._replace(position=number) for number, item in enumerate(items)]
+        return ItemTable(self._header, items, len(items), self.noun, lacking=next(iter(lacking), ""))
+
+    def _rows(self, log: LoopLog, on_node: StepRecord | None, lacking: list[str]) -> Iterator[Item]:
+        """Yield the combinations of a loop, and note what is missing.
+
+        Args:
+            on_node: The iteration on a node that has run the whole loop.
+        """
+        record = self if log is self.log else IterationsRecord(log)
+        if on_node is not None:
+            record._fill_from_outer(on_node)
+        inner = dict(log.inner or {})
+        own = {
+            number: Item(number, StepRecord(record.table, row), each.variables, each.results or {}, record is self)
+            for row, (number, each) in enumerate(record.logged)
+        }
+        lacking += filter(None, [log.lacking])
+        if any(each.results is None and number < log.done for number, each in record.logged):
+            lacking.append("some results")
+        covered = len(own.keys() - inner.keys()) + sum(each.count for each in inner.values())
+        if covered < log.done and (inner or log.outer is not None):
+            lacking.append("some combinations")
+        for number in sorted(own.keys() | inner.keys()):
+            item, loop = own.get(number), inner.get(number)
+            if loop is None or loop.log is None:
+                lacking += [] if loop is None else ["the iterations of some inner loops"]
+                yield from filter(None, [item])
+                continue
+            has_batch = item is not None and record.logged[item.step._key][1].batch is not None  # type: ignore[union-attr]
+            for row in self._rows(loop.log, item.step if item and has_batch else on_node, lacking):
+                yield row._replace(variables={**loop.variables, **row.variables})
+
+    def _fill_from_outer(self, outer: StepRecord) -> None:
+        """Give the iterations the node of the outer one. The notebook has only replayed them, so they have no times."""
+        for row in range(len(self.table)):
+            self.table.set(row, StepState(status=outer.status, node=outer.node, attempts=outer.attempts))
 
 
 def total_of(log: LoopLog) -> int:
@@ -194,6 +248,18 @@ def total_of(log: LoopLog) -> int:
     if log.status == "done":
         return log.done
     return max(log.total or 0, log.done + (log.failure is not None), len(log.iterations))
+
+
+def _row_count(log: LoopLog) -> int:
+    if log.combinations is not None:
+        return len(log.combinations)
+    inner = list((log.inner or {}).values())
+    return total_of(log) + sum(_row_count(each.log) - each.count for each in inner if each.log is not None)
+
+
+def _as_parameters(rows: Sequence[Mapping[str, Cell]]) -> dict[str, tuple[Cell, ...]]:
+    names = list(dict.fromkeys(name for row in rows for name in row))[:MOST_COLUMNS]
+    return {line(name): tuple([_as_parameter(row.get(name)) for row in rows]) for name in names}
 
 
 def _as_parameter(cell: Cell) -> Cell:

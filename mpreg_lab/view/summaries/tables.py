@@ -153,6 +153,14 @@ def items_frame(
     return _with_columns(table, {**parameters, **columns})
 
 
+def combinations_frame(
+    record: RunRecord, steps: Sequence[StepRecord], count: int, columns: Mapping[str, Sequence[object]]
+) -> pd.DataFrame:
+    """Return these columns of so many items, followed by those of `frame` if each has a step."""
+    table = frame(record, steps)
+    return _with_columns(table if len(steps) == count else table.iloc[:0, :0].reindex(range(count)), columns)
+
+
 def _with_columns(table: pd.DataFrame, columns: Mapping[str, Sequence[object]]) -> pd.DataFrame:
     """Insert columns on the left. A name that the table already has gets an underscore."""
     import pandas as pd

@@ -23,6 +23,7 @@ from mpreg_lab import runtime
 from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.analysis.compiling import ENTRANCE, HAS_ENDED, Origin
 from mpreg_lab.parallel_loops.analysis.rewriting import NAMED, WrittenLoop, assigned_by, loop_of_method
+from mpreg_lab.parallel_loops.analysis.sweep_levels import Place
 from mpreg_lab.parallel_loops.reasons import Reason
 from mpreg_lab.parallel_loops.runtime.loop import LoopExecution, Nest
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
@@ -32,6 +33,7 @@ from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources
 from mpreg_lab.parallel_loops.runtime.reporting.flag_effects import FlagEffects
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import Logbook
 from mpreg_lab.parallel_loops.scope import Scope, ScopeKind
 from mpreg_lab.support.frames import is_top_level
 from mpreg_lab.values.inspection.libraries import imported
@@ -77,7 +79,7 @@ class Cell:
     Attributes:
         kept_calls: None: it does not use the cache.
         resting: The inner loops that have proved brief since the outermost loop began.
-        nests: That of each loop that is running, the innermost last.
+        nests: That of each loop that is running, the innermost last. `logbooks` has their logs.
         is_explained: Whether one of its loops has said why it runs in order.
         loop_error: The last exception that has ended one.
         gain: The sums over the loops that have used nodes. None: there is none.
@@ -92,6 +94,7 @@ class Cell:
         self._add_site = add_site
         self.budget = Budget(is_limited=not options.asks_for_nodes)
         self.nests: list[Nest] = []
+        self.logbooks: list[Logbook] = []
         self.kept_calls: KeptCalls | None = None
         if LoopNodes(options, notebook).use_cache:
             from mpreg_lab.parallel_loops.runtime.keeping import calls
@@ -178,6 +181,7 @@ class Site:
         self._rounds = 0
         self._brief_executions = 0
         self._has_stayed = False
+        self._has_run = False
         self._fed: list[Iterable[Any]] = []
         self._earlier_hits = 0
 
@@ -198,6 +202,11 @@ class Site:
         has_own_rows = not getattr(imported("pandas"), "__version__", "").startswith(("1.", "2."))
         self._sources.add_table(table, has_own_rows=has_own_rows)
         return table
+
+    def watch(self, items: Iterable[Any], place: Place) -> Iterable[Any]:
+        """Return the items of an inner loop of a sweep that runs as it was written."""
+        logbooks = self._cell.logbooks
+        return logbooks[-1].watch_inner(items, place) if logbooks else items
 
     # --- statements ---
 
@@ -241,7 +250,7 @@ class Site:
         self._is_exhausted = stretch is None
         self.stretch = () if stretch is None else stretch
         self.is_slow = loop.iteration_s > _SLOW_ITERATION_S or loop.planner.done + loop.size <= _SLOW_STRETCH
-        self.is_slow |= self._has_hits
+        self.is_slow |= self._has_hits or loop.logbook.awaits_rows
         return stretch is not None or self.values is not None
 
     def stays_slow(self) -> bool:
@@ -299,6 +308,7 @@ class Site:
                     add = found.extend if isinstance(found, list) else found.update
             if loop.has_used_nodes or loop.logbook.is_sweep:
                 loop.logbook.add_results(found)
+                loop.logbook.add_combinations(found, loop.enclosing().variables)
         return found
 
     def generate(
@@ -416,6 +426,12 @@ class Site:
             loop.planner.is_probably_brief = True
             loop.logbook.is_detailed = False
         loop.logbook.has_tasks = bool(written.library_call)
+        loop.logbook.has_view = self._cell.on_loop is not None
+        if not is_outermost:
+            loop.logbook.log.lacking = "the earlier executions of this loop" if self._has_run else ""
+            self._cell.logbooks[-1].adopt(loop.logbook)
+        self._has_run = not is_outermost
+        self._cell.logbooks.append(loop.logbook)
         if written.obstacle is not None:
             loop.stay(written.obstacle)
         elif not (written.function or written.library_call) and frame.f_locals is not frame.f_globals:
@@ -426,6 +442,7 @@ class Site:
 
     def _end(self, loop: LoopExecution, error: BaseException | None) -> None:
         nest = self._cell.nests.pop()
+        self._cell.logbooks.pop()
         try:
             loop.close(error)
         except BaseException as failure:  # The line and the store wait for the end of the log.
@@ -450,7 +467,7 @@ class Site:
         if error is not None:
             error.with_traceback(_as_in_python(error.__traceback__, self._written))
             self._cell.loop_error = error
-        if loop.has_used_nodes or loop.logbook.is_sweep:
+        if loop.has_used_nodes or loop.logbook.is_listed or loop.logbook.log.inner:
             loop.logbook.close(error, loop.nodes.start_s)
         if loop.has_used_nodes:
             assert loop.progress is not None

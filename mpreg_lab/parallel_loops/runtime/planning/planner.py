@@ -34,6 +34,7 @@ from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.preparing.nodes import LoopNodes
 from mpreg_lab.parallel_loops.runtime.reading.items import Sources, expected_length, repeatable
+from mpreg_lab.parallel_loops.runtime.reporting.logbook import MOST_COMBINATIONS
 from mpreg_lab.parallel_loops.scope import Scope
 from mpreg_lab.support.frames import importing_much
 from mpreg_lab.system.machine import free_memory_bytes
@@ -47,6 +48,8 @@ from .weights import Weight, item_pass_s
 if TYPE_CHECKING:
     from mpreg_lab.parallel_loops.runtime.preparing.preparation import Prepared
 
+_COMBINATION_S = 1e-3
+"""Being an iteration of its own adds a few percent to a combination that takes so long."""
 _MOST_UNMEASURED = 1000
 """A longer loop is measured first, if it has options for each item but no slow call, or if it is an inner loop."""
 _SMALL_BYTES = 16 << 20
@@ -364,9 +367,9 @@ class Planner:
         return math.prod(known) if known == lengths else None
 
     def _levels(self, scope: Scope) -> list[ast.For]:
-        """Return the loop and the inner loops whose iterations are sent one by one, if the loop alone has too few."""
+        """Return the loop and the inner loops whose iterations are sent one by one, to fill the slots or a table."""
         levels = levels_of(self._node)
-        is_forced = bool(self._options.for_each_item)
+        is_forced = bool(self._options.for_each_item) or self._is_sweep(levels)
         if not is_forced and (self.left is None or not policy.is_few(self.left, self._nodes.slots)):
             return levels[:1]
         for depth, level in enumerate(levels[1:], 1):
@@ -375,6 +378,17 @@ class Planner:
             if not self._options.asks_for_nodes and (self._length_of(level) or math.inf) > _MOST_UNMEASURED:
                 return levels[:depth]  # It may have millions of tiny iterations, and can become parallel itself.
         return levels
+
+    def _is_sweep(self, levels: list[ast.For]) -> bool:
+        """Whether a table has room for all combinations, and each is worth being an iteration."""
+        if (
+            len(levels) == 1
+            or not self.left
+            or not (count := self.iterations_left(levels))
+            or count > MOST_COMBINATIONS
+        ):
+            return False
+        return self._options.always or (self.meter.work_s or 0.0) * self.left >= count * _COMBINATION_S
 
     def _has_fixed_levels(self, prepared: Prepared) -> bool:
         """Whether the body leaves the variables of the outer levels alone, and the items of the inner ones."""

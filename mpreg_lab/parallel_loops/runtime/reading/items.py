@@ -20,7 +20,8 @@ from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.libraries import catalog
 
 _SEQUENCES = (list, tuple, range)
-_PURE_FUNCTIONS = ("enumerate", "zip", "range", "len", "reversed", "list", "sorted", "product", "arange", "linspace")
+_RANGES = ("range", "arange", "linspace", "logspace", "geomspace")
+_PURE_FUNCTIONS = ("enumerate", "zip", "len", "reversed", "list", "sorted", "product", *_RANGES)
 _PURE_METHODS = ("items", "keys", "values", "iterrows", "itertuples", "unique", "tolist", "groupby")
 
 

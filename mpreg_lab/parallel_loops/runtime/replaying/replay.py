@@ -11,7 +11,7 @@ from __future__ import annotations
 import builtins
 import re
 import sys
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pkgutil import resolve_name
 from types import FunctionType
@@ -19,6 +19,7 @@ from typing import Any
 
 from mpreg_lab.earlier_cells import note_seeds
 from mpreg_lab.log_records import deliver
+from mpreg_lab.parallel_loops.analysis.sweep_levels import Place
 from mpreg_lab.parallel_loops.runtime.reading.draws import RanAhead
 from mpreg_lab.parallel_loops.runtime.reading.prefetch import Iteration
 from mpreg_lab.parallel_loops.worker.places import is_constant, set_state
@@ -44,6 +45,7 @@ class Player:
         has_diverged: Whether it has caught an exception of the notebook, and so left the path of its work.
         reached: The position in its trace up to which plain Python has done what the work has.
         missing: The temporaries that were deleted, because their values have stayed on a node.
+        on_row: See `Logbook.note_replayed`. None: inner loops have no rows.
         has_seeds: Whether the work is known to seed a global generator.
     """
 
@@ -69,6 +71,8 @@ class Player:
         self._raised: BaseException | None = None
         self._warnings: set[str] = set()
         self.has_seeds = False
+        self.on_row: Callable[[Place, Collection[str], Sequence[str], bool], None] | None = None
+        self._sent: list[str] = []
         self._states: dict[str, Any] = {}
         self._reaches_ahead: Callable[[], None] | None = None
 
@@ -85,6 +89,7 @@ class Player:
         self.has_diverged = False
         self._reaches_ahead = reaches_ahead
         self._states = {}
+        self._sent.clear()
         if self.has_seeds:
             self._take_generators()
         try:
@@ -154,6 +159,11 @@ class Player:
             if event != _BEHIND:
                 self._apply(event, value)
 
+    def note_row(self, place: Place, unsent: Collection[str], goes_on: bool) -> None:
+        """Begin an iteration of an inner loop, or leave that loop."""
+        if self.on_row is not None:
+            self.on_row(place, () if self.has_diverged else unsent, self._sent, goes_on)
+
     def check(self, is_suspect: bool, is_outermost: bool) -> None:
         """Leave the path of the work if the last statement has changed what the work below it has read.
 
@@ -205,6 +215,8 @@ class Player:
     def _apply(self, event: int, value: Any) -> None:
         if event in (_NEEDED, _OTHERS):
             self._namespace.update(value)
+            if self.on_row is not None:
+                self._sent += value
             return
         match event:
             case Event.STDOUT:

@@ -8,65 +8,122 @@ The columns are a guess from the text of the body. They are only shown, and no v
 from __future__ import annotations
 
 import ast
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping, Sequence
 from typing import Any
 
+from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by, jumps_in
-from mpreg_lab.view.formats.cells import MOST_COLUMNS, cells_of
+from mpreg_lab.parallel_loops.analysis.sweep_levels import containers_in
+from mpreg_lab.view.formats.cells import MOST_COLUMNS, MOST_PARTS, cells_of
 from mpreg_lab.workflow.loop_log import Cells
 
 _UNKNOWN: Any = object()
+_OPERATIONS = ast.Compare | ast.BoolOp | ast.UnaryOp | ast.BinOp | ast.Tuple | ast.Name | ast.Constant
+
+
+class Condition:
+    """A test that can be evaluated again without an effect, if it only computes with numbers and texts."""
+
+    def __init__(self, test: ast.expr) -> None:
+        parts = [node for node in ast.walk(test) if isinstance(node, ast.expr)]
+        self.names = {node.id for node in parts if isinstance(node, ast.Name)}
+        is_simple = all(isinstance(node, _OPERATIONS) for node in parts)
+        self._code = compile_expression(test, Origin("<condition>", 0)) if is_simple else None
+
+    def holds(self, variables: Mapping[str, Any]) -> bool | None:
+        """Return its answer. None: that is not known."""
+        values = {name: variables.get(name, _UNKNOWN) for name in self.names}
+        if self._code is None or not all(map(_is_scalar, values.values())):
+            return None
+        try:
+            return bool(eval(self._code, values))  # noqa: S307
+        except Exception:  # noqa: BLE001  # The iteration may not have come to it.
+            return None
+
+
+def _is_scalar(value: object) -> bool:
+    kind = type(value)
+    return kind in (int, float, str, bool, type(None)) or (kind.__module__ == "numpy" and kind.__name__[-2:] == "64")
 
 
 class Outcomes:
     """The values that the body of a `for` statement assigns, appends or stores."""
 
     def __init__(self, body: list[ast.stmt], variables: Mapping[str, Any]) -> None:
-        self._keys: dict[str, ast.expr | None] = {}
-        """The containers, each with the key under which the body stores. None: it appends."""
-        self._certain: set[str] = set()
-        may_have_jumped = False
+        self._body = body
         assigned: dict[str, None] = {}
-        for statement in body:
-            assigned.update(dict.fromkeys(sorted(bound_by(statement))))
-            if isinstance(statement, ast.Assign | ast.AugAssign) and not may_have_jumped:
-                self._certain |= bound_by(statement)
-            may_have_jumped |= any(jumps_in([statement]))
-            self._find_containers(statement)
+        for at, statement in enumerate(body):
+            names = bound_by(statement)
+            if isinstance(statement, ast.For):  # The value of its last iteration is no result, unless it is used.
+                names &= {getattr(node, "id", "") for later in body[at + 1 :] for node in ast.walk(later)}
+            assigned.update(dict.fromkeys(sorted(names)))
+        self._bound = {statement: bound_by(statement) for statement in _statements_in(body)}
+        self._jumping = {statement for statement in self._bound if any(jumps_in([statement]))}
+        self._changing = {name for statement in body for name in self._bound[statement]}
+        tests = {each: Condition(each.test) for each in self._bound if isinstance(each, ast.If)}
+        self._conditions = {each: test for each, test in tests.items() if test.names.isdisjoint(self._changing)}
+        self._certain = self._assigned_by(body, {})[0]
         # The last lines have the results, and the first ones what leads to them.
-        self._assigned = [name for name in assigned if not name.startswith("_")][-MOST_COLUMNS:]
-        self._keys = {name: key for name, key in self._keys.items() if name not in assigned}
+        self._assigned = [name for name in assigned if not name.startswith("_")][-MOST_PARTS:]
+        self._keys = {name: key for name, key in containers_in(body).items() if name not in assigned}
         self._lengths: dict[str, int] = {}
-        self._earlier: dict[str, Cells] = {}
+        self._earlier: dict[str, tuple[Cells, float | None]] = {}
         self.read(variables)
 
-    def _find_containers(self, statement: ast.stmt) -> None:
-        for node in ast.walk(statement):
-            match node:
-                case ast.Call(ast.Attribute(ast.Name(name), "append")):
-                    self._keys[name] = None
-                case ast.Subscript(ast.Name(name), key, ast.Store()):
-                    self._keys[name] = key
+    def _assigned_by(self, block: Sequence[ast.stmt], variables: Mapping[str, Any]) -> tuple[set[str], bool]:
+        """Return the variables that a block has certainly assigned, and whether it has certainly reached its end."""
+        names: set[str] = set()
+        for statement in block:
+            ways: list[Sequence[ast.stmt]] = []
+            match statement:
+                case ast.Assign() | ast.AugAssign() | ast.AnnAssign(value=ast.expr()):
+                    names |= self._bound[statement]
+                case ast.With():
+                    ways = [statement.body]
+                case ast.Try():
+                    ways = [statement.body + statement.orelse, *(handler.body for handler in statement.handlers)]
+                case ast.If():
+                    answer = self._conditions[statement].holds(variables) if statement in self._conditions else None
+                    ways = [statement.body] * (answer is not False) + [statement.orelse] * (answer is not True)
+                case _ if statement in self._jumping:
+                    return names, False
+            if found := [self._assigned_by(way, variables) for way in ways]:
+                names |= set.intersection(*(own for own, _ in found))
+                if not all(has_ended for _, has_ended in found):
+                    return names, False
+        return names, True
 
-    def read(self, variables: Mapping[str, Any]) -> Cells:
-        """Return the cells of the iteration that has just ended."""
+    def read(self, variables: Mapping[str, Any], stale: Collection[str] = ()) -> Cells:
+        """Return the cells of the iteration that has just ended.
+
+        Args:
+            stale: The variables whose values have stayed on a node.
+        """
         found: Cells = {}
         for name, key in self._keys.items():
             value = self._stored(name, key, variables)
             if value is not _UNKNOWN:
                 _add(found, name, cells_of(name, value))
+        certain = self._assigned_by(self._body, variables)[0] if self._conditions else self._certain
         for name in self._assigned:
-            if name not in variables:
+            if name not in variables or name in stale:
                 continue
-            cells = cells_of(name, variables[name])
+            value = variables[name]
+            cells = cells_of(name, value)
+            number = value if issubclass(type(value), float) else None
+            earlier_cells, earlier_number = self._earlier.get(name, ({}, None))
             # A variable that this iteration may have skipped could have the value of an earlier one.
-            if name in self._certain or cells != self._earlier.get(name):
+            if name in certain or cells != earlier_cells or number is not earlier_number:
                 _add(found, name, cells)
-            self._earlier[name] = cells
+            self._earlier[name] = cells, number
         return found
 
     def _stored(self, name: str, key: ast.expr | None, variables: Mapping[str, Any]) -> Any:
         container: Any = variables.get(name)
+        if isinstance(key, ast.List):
+            for part in key.elts:
+                container = _entry(container, _simple_key(part, variables))
+            return container
         kind = type(container)
         is_dict = issubclass(kind, dict) and kind.__module__ in ("builtins", "collections")
         if kind is list or is_dict:
@@ -76,15 +133,25 @@ class Outcomes:
                 return next(reversed(container.values() if is_dict else container))
             if added > 1:
                 return _UNKNOWN if is_dict else container[-added:]
-        elif (kind.__module__, kind.__name__) != ("numpy", "ndarray"):
-            return _UNKNOWN
-        position = _simple_key(key, variables)
-        if position is _UNKNOWN:
-            return _UNKNOWN
-        try:
-            return container.get(position, _UNKNOWN) if is_dict else container[position]
-        except IndexError, TypeError, ValueError:  # The iteration has not come to that line.
-            return _UNKNOWN
+        return _entry(container, _simple_key(key, variables))
+
+
+def _entry(container: Any, position: Any) -> Any:
+    kind = type(container)
+    if position is _UNKNOWN:
+        return _UNKNOWN
+    if issubclass(kind, dict) and kind.__module__ in ("builtins", "collections"):
+        return container.get(position, _UNKNOWN)
+    if kind is not list and (kind.__module__, kind.__name__) != ("numpy", "ndarray"):
+        return _UNKNOWN
+    try:
+        return container[position]
+    except IndexError, TypeError, ValueError:  # The iteration has not come to that line.
+        return _UNKNOWN
+
+
+def _statements_in(body: Sequence[ast.stmt]) -> list[ast.stmt]:
+    return [node for statement in body for node in ast.walk(statement) if isinstance(node, ast.stmt)]
 
 
 def _add(found: Cells, name: str, cells: Cells) -> None:
@@ -98,11 +165,11 @@ def _simple_key(key: ast.expr | None, variables: Mapping[str, Any]) -> Any:
     match key:
         case ast.Constant(value):
             return value
-        case ast.Name(name) if type(variables.get(name)) in (int, float, str):
+        case ast.Name(name) if _is_scalar(variables.get(name, _UNKNOWN)):
             return variables[name]
         case ast.Tuple(parts):
             values = tuple([_simple_key(part, variables) for part in parts])
-            return _UNKNOWN if _UNKNOWN in values else values
+            return _UNKNOWN if any(value is _UNKNOWN for value in values) else values
     return _UNKNOWN
 
 

@@ -134,6 +134,7 @@ class ParallelRun:
         replay = FunctionType(compile_replay(prepared.division, prepared.origin), self._namespace)
         certain = prepared.function.__globals__[PLAN].certain
         self._player = Player(replay, certain, self._leaves_work, self._undo_rest)
+        self._player.on_row = self._logbook.note_replayed if self._logbook.inner_levels else None
         self.early_prints = EarlyPrints(prepared.division)
         self.waiting = reader.waiting
         self.dispatcher: Dispatcher | None = None
