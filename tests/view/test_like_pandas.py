@@ -63,8 +63,8 @@ def test_a_caption_names_the_best_and_the_worst_rows():
             expected = [", ".join(f"{name}={value}" for name, value in row.items()) for row in rows]
             said = sign * type(best)(number)
             assert (re.split(", tied with |; ", places), int(more or 0)) == (expected[:5], len(expected[5:])), seed
-            assert runner_up < said <= best + (0 if type(best) is int else 4 * math.ulp(best)), seed
-            assert best - said < min(0.0101, abs(best) / 1e5), seed
+            assert runner_up < said, seed
+            assert abs(best - said) < min(0.0101, abs(best) / 1e5), seed
             compared += 1
     assert compared > 300
 

@@ -12,7 +12,12 @@ from mpreg_lab.workflow.parameters import parameters_of
 
 from .flow import Flow, Statement
 
-_ONLY_LIST = frozenset(("range", "zip", "enumerate", "sorted", "len", "items", "keys", "values", "product"))
+_ONLY_LIST = frozenset(("range", "zip", "enumerate", "sorted", "len", "items", "keys", "values", "product")) | {
+    "arange",
+    "linspace",
+    "logspace",
+    "geomspace",
+}
 
 
 def joined_items(flow: Flow, scope: Mapping[str, Any]) -> dict[str, dict[str, tuple[ParameterValue, ...]]]:
@@ -24,6 +29,14 @@ def joined_items(flow: Flow, scope: Mapping[str, Any]) -> dict[str, dict[str, tu
             case ast.Assign([ast.Name(name)], ast.ListComp() as items) if flow.latest[name].maker is statement:
                 found[name] = _parameters(statement, items, scope)
     for statement in flow.steps:
+        match statement.node:
+            case ast.Assign([ast.Name(name)], ast.ListComp(ast.ListComp() as inner) as outer) if (
+                flow.latest[name].maker is statement and statement not in joined
+            ):
+                # Each step of `[[f(a, b) for b in B] for a in A]` has the items of an inner loop.
+                both = ast.copy_location(ast.ListComp(inner.elt, [*outer.generators, *inner.generators]), outer)
+                if parameters := _parameters(statement, both, scope):
+                    found[name] = parameters
         if statement.written.collects is not None:
             name, items = statement.written.collects
             if name in flow.latest and flow.latest[name].maker is statement:

@@ -254,6 +254,11 @@ class SavedRun:
             results = self[fan_out]
             return items_frame(self.record, [StepName(fan_out)] * len(results), parameters, dict(enumerate(results)))
         group = self._fan_out(fan_out)
+        if (nested := self._nested_items(group.name)) is not None:
+            rows = [(step, result) for step in group.steps for result in self[step]]
+            if all(len(column) == len(rows) for column in nested.values()):
+                results = {position: result for position, (_, result) in enumerate(rows)}
+                return items_frame(self.record, [step for step, _ in rows], nested, results)
         known = results_of_steps(self.record, self.loadable_results())
         found: dict[StepName, Any] = {}
         is_temporary = self.record.cell is not None and self.record.cell.is_temporary(group.name)
@@ -614,6 +619,14 @@ class SavedRun:
         """Return the parameters of a list of a cell whose items are one step, as below a seed. None: it is none."""
         line = None if self.record.cell is None else self.record.cell.lines.get(name)
         return None if line is None or self.record.group(name) is not None else line.items
+
+    def _nested_items(self, name: str) -> dict[str, tuple[ParameterValue, ...]] | None:
+        """Return the parameters of all results of a finished fan-out whose steps have an inner loop each."""
+        line = None if self.record.cell is None else self.record.cell.lines.get(name)
+        group = self.record.group(name)
+        if line is None or group is None or not line.items or line.items.keys() <= group.parameters.keys():
+            return None
+        return line.items if all(self.record.steps[step].status.succeeded for step in group.steps) else None
 
     def _unknown(self, name: object) -> UnknownStepError:
         known = [*self.record.steps, *(group.name for group in self.record.groups)]

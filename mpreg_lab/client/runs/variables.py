@@ -9,7 +9,7 @@ from __future__ import annotations
 import math
 import re
 from collections import Counter
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from types import BuiltinFunctionType, FunctionType, ModuleType
@@ -44,7 +44,7 @@ from mpreg_lab.workflow.steps.blocks import Missing
 from mpreg_lab.workflow.steps.names import line_of
 
 from .item_results import ItemResults, lasting_fan_outs, whole_cells
-from .previews import ViewedRun
+from .previews import ViewedRun, small_result
 from .run_results import is_modified
 from .saved_run import DRAWING
 
@@ -104,10 +104,10 @@ class RunVariables:
         chosen = next((each for each in variables if each.key == query.key), None) or self._best(record, variables)
         if chosen is None:
             return ResultsPage([], "")
-        if chosen.type_name == _FAN_OUT:
-            page = self._fan_out(record, chosen.key, query, variables)
-        elif (table := self._joined_items(chosen.key)) is not None:
+        if (table := self._joined_items(chosen.key)) is not None:
             page = page_of_items(table, query.items, variables)
+        elif chosen.type_name == _FAN_OUT:
+            page = self._fan_out(record, chosen.key, query, variables)
         else:
             page = self._value(chosen, query, variables)
         return replace(page, omitted=max(0, len(names) - _MOST_VARIABLES), is_loading=page.is_loading or is_loading)
@@ -162,7 +162,7 @@ class RunVariables:
         tables = []
         unplotted = []
         for name in () if record.cell is None else record.cell.lines:
-            columns = (self._run._joined_items(name) or {}).values()
+            columns = (self._run._joined_items(name) or self._run._nested_items(name) or {}).values()
             if max(map(len, columns), default=0) > factor * _MOST_PLOTTED:
                 unplotted.append(name)
             elif (table := self._joined_items(name)) is not None:
@@ -311,7 +311,15 @@ class RunVariables:
                 yield ItemFigure(step._key, image)
 
     def _joined_items(self, key: str, to_cells: Callable[[object], dict[str, Cell]] = result_cells) -> ItemTable | None:
-        """Return the table of a list whose items are one step, as below a seed. None for other variables."""
+        """Return the table of a list whose items are one step, as below a seed, or lists. None for other variables."""
+        if (nested := self._run._nested_items(key)) is not None:
+            group = self._run.record.group(key)
+            assert group is not None
+            steps = [self._run.record.steps[step] for step in group.steps]
+            lists: list[Any] = [small_result(self._run, step) for step in steps]
+            if any(type(each) is not list for each in lists):
+                return None
+            return _table_of(key, nested, [result for each in lists for result in each], to_cells)
         parameters = self._run._joined_items(key)
         step = self._step(key)
         if not parameters or step is None or not step.status.succeeded or self._is_remote(step.name):
@@ -323,13 +331,7 @@ class RunVariables:
         taken = self._run._arrived.taken.get(key)
         if taken is not None and is_modified(results, taken):  # The caller may have sorted it.
             return None
-        if type(results) is not list or any(len(column) != len(results) for column in parameters.values()):
-            return None
-        items = [
-            Item(at, None, {name: column[at] for name, column in parameters.items()}, to_cells(result))
-            for at, result in enumerate(results)
-        ]
-        return ItemTable(key, items, len(items))
+        return _table_of(key, parameters, results, to_cells)
 
     def _value(self, chosen: Variable, query: ResultsQuery, variables: list[Variable]) -> ResultsPage:
         page = ResultsPage(variables, chosen.key)
@@ -348,13 +350,13 @@ class RunVariables:
         name = query.key
         known = name if record.cell is None else record.cell.name_for_users(name)
         code = f'{run_code}.frame({known!r}).to_csv("table.csv")'
+        if (table := self._joined_items(name)) is not None:
+            return export_items(table, self._joined_items(name, whole_cells) or table, query.items, target, code)
         if name == record.items.line if record.items is not None else record.group(name) is not None:
             shown, whole = self.items.for_export(record, name, runtime.monotonic() + _REPORTING_S)
             if record.items is not None:  # A loop does not keep the results that it has handed over.
                 code = 'pandas.DataFrame(results).to_csv("table.csv"), with the results of your loop'
             return export_items(shown, whole, query.items, target, code)
-        if (table := self._joined_items(name)) is not None:
-            return export_items(table, self._joined_items(name, whole_cells) or table, query.items, target, code)
         value_code = f"{run_code}[{name!r}]"
         wanted = replace(query.table, target=target, name=name, code=value_code)
         return self._part(name, 0, 1, wanted.text).export or Export("", f"Its rows are only in Python: {value_code}")
@@ -457,6 +459,18 @@ def _is_listed(name: str, heading: Excerpt) -> bool:
 def _first_number(place: str) -> int:
     found = re.search(r"\d+", place)
     return int(found[0]) if found else 0
+
+
+def _table_of(
+    name: str, parameters: Mapping[str, Sequence[Cell]], results: object, to_cells: Callable[[object], dict[str, Cell]]
+) -> ItemTable | None:
+    if type(results) is not list or any(len(column) != len(results) for column in parameters.values()):
+        return None
+    items = [
+        Item(at, None, {key: column[at] for key, column in parameters.items()}, to_cells(result))
+        for at, result in enumerate(results)
+    ]
+    return ItemTable(name, items, len(items))
 
 
 def _limited(names: Sequence[str], returned: Sequence[str]) -> Sequence[str]:

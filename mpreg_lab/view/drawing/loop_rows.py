@@ -16,6 +16,7 @@ from mpreg_lab.view.summaries.cell_lines import LinesRecord, unlisted_items
 from mpreg_lab.view.summaries.loops import LoopColumn
 from mpreg_lab.view.summaries.outlook import Freshness
 from mpreg_lab.view.summaries.row_texts import warned_rows
+from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.workflow.columns import read
 from mpreg_lab.workflow.record import RunRecord, StepRecord, StepStatus, StepTable
 from mpreg_lab.workflow.steps.masking import may_name_secret
@@ -108,11 +109,13 @@ class TableRows:
             items = list(chosen)
             has_untimed = any(isinstance(state, StepStatus) and state.succeeded for state in unlisted)
             caption = self._caption(Counter(chosen.values()), has_untimed=has_untimed)
+            has_hits = isinstance(record, ObservedRecord) and record.kept_calls[0] > 0
             for place, own, count, own_s in zip(self._table.columns, of_columns, counts, times_s, strict=True):
                 for item in items:
                     own_s[item] = 0.0
                 others = count - Counter(own[item] for item in items)
-                band.append(_band_cell(others, own_s, place.width - 2 * INSET_PX))
+                computed_s = [0.0 if own[item] is StepStatus.CACHED else own_s[item] for item in range(len(own_s))]
+                band.append(_band_cell(others, computed_s, place.width - 2 * INSET_PX, has_hits=has_hits))
         shown = [[_shown_step(column, item, states) for column in columns] for item in items]
         ran_s = {row: StepRecord(steps, row).ran_s or 0.0 for own in shown for row in own}
         longest_s = max([_SHADED_FROM_S, *ran_s.values()])
@@ -281,8 +284,12 @@ def _first(items: Iterator[tuple[int, str]], count: int) -> dict[int, str]:
     return found
 
 
-def _band_cell(counts: Counter[State], times_s: Sequence[float], room_px: float) -> BandCell:
-    """Describe the steps without a row: their failures, or else their progress, or else their usual time."""
+def _band_cell(counts: Counter[State], times_s: Sequence[float], room_px: float, *, has_hits: bool) -> BandCell:
+    """Describe the steps without a row: their failures, or else their progress, or else their usual time.
+
+    Args:
+        has_hits: Whether calls inside the steps came from the cache. The steps then have no usual time.
+    """
     total = counts.total()
     if not total:  # The layout is that of an earlier record.
         return BandCell("", {})
@@ -295,6 +302,10 @@ def _band_cell(counts: Counter[State], times_s: Sequence[float], room_px: float)
     elif state is StepStatus.DONE and any(times_s):
         usual = duration(median(filter(None, times_s)))
         texts = [f"~{usual} each", f"~{usual}"]
+        if has_hits:
+            texts = [f"up to {duration(max(times_s))}", f"\N{LESS-THAN OR EQUAL TO}{duration(max(times_s))}"]
+        elif cached := counts[StepStatus.CACHED]:
+            texts = [f"{cached:,} cached, others ~{usual}", f"{cached:,} cached", "mixed"]
     return BandCell(
         next((text for text in texts if text_width(text, SMALL_PX) <= room_px), texts[-1]), _by_name(counts)
     )

@@ -83,7 +83,7 @@ def test_views_count_the_iterations_of_batches_and_those_in_the_notebook(noteboo
 
 @pytest.mark.parametrize(("most", "rows"), [(12, 12), (11, 11)])
 def test_nested_loops_are_counted_in_full_and_only_the_first_iterations_are_kept(notebook, monkeypatch, most, rows):
-    monkeypatch.setattr(logbook, "MOST_ENTRIES", most)
+    monkeypatch.setattr(logbook, "MOST_COMBINATIONS", most)
 
     notebook.compare(SETUP, "for a in range(3):\n  for b in range(4):\n    y = double(4 * a + b)")
 

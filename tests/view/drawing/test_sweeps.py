@@ -191,6 +191,21 @@ def test_the_chart_says_if_it_lacks_some_items_of_a_loop():
 
     assert page_of_items(ItemTable("scores", items, 3), ItemQuery()).chart.note == ""
     assert page_of_items(ItemTable("scores", items, 4), ItemQuery()).chart.note == "It covers only 3 of 4 items."
+    assert page_of_items(ItemTable("scores", items, 4), ItemQuery()).chart.summary == ""
+
+
+def test_a_heat_map_has_short_labels_for_the_values_of_logspace():
+    rates = [10 ** (power / 3) for power in (-12, -11, -10, -4)]
+
+    chart = chart_of(range(8), rate=rates * 2, depth=[1] * 4 + [2] * 4)
+
+    assert [label.text for label in chart.x.labels] == ["0.0001", "2.2e-4", "4.6e-4", "0.0464"]
+
+
+def test_a_dict_with_many_scores_has_a_column_for_each():
+    scores = {f"class {number}": number / 20 for number in range(13)}
+
+    assert columns_of([Item(0, None, {}, result_cells(scores))]).results == list(scores)
 
 
 GRID = {"C": [1, 1, 1, 1, 10, 10, 10, 10], "gamma": [1, 1, 2, 2] * 2, "kernel": ["poly", "rbf"] * 4}
@@ -244,10 +259,12 @@ def test_only_replicates_are_averaged_and_the_note_names_them():
     assert "shows the highest" in drawn.note
 
 
-def test_a_caption_has_the_ties_and_no_number_that_was_not_reached():
+def test_a_caption_has_the_ties_and_the_numbers_of_its_table():
     for results, caption in [
         ([0.99996, 0.5, 0.5], "Highest 0.99996 at k=0. Lowest 0.5 at k=1, tied with k=2."),
-        ([0.9999999996, 2 / 3], "Highest 0.999999 at k=0. Lowest 0.666667 at k=1."),
+        ([0.9999999996, 2 / 3], "Highest 0.9999999996 at k=0. Lowest 0.666667 at k=1."),
+        ([1.110476543219, 1 / 3], "Highest 1.11048 at k=0. Lowest 0.333333 at k=1."),
+        ([1.1104765432, 1.1104765431], "Highest 1.1104765432 at k=0. Lowest 1.1104765431 at k=1."),
         ([0.1 + 0.2, 0.3, 92275307.09], "Highest 92275307.09 at k=2. Lowest 0.3 at k=0, tied with k=1."),
         ([1] * 6 + [0], "Highest 1 at k=0, tied with k=1; k=2; k=3; k=4 and 1 more. Lowest 0 at k=6."),
         ([2, 2], "All 2 are tied at 2."),
