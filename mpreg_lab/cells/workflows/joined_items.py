@@ -12,12 +12,8 @@ from mpreg_lab.workflow.parameters import parameters_of
 
 from .flow import Flow, Statement
 
-_ONLY_LIST = frozenset(("range", "zip", "enumerate", "sorted", "len", "items", "keys", "values", "product")) | {
-    "arange",
-    "linspace",
-    "logspace",
-    "geomspace",
-}
+_RANGES = ("range", "arange", "linspace", "logspace", "geomspace")
+_ONLY_LIST = frozenset((*_RANGES, "zip", "enumerate", "sorted", "len", "items", "keys", "values", "product"))
 
 
 def joined_items(flow: Flow, scope: Mapping[str, Any]) -> dict[str, dict[str, tuple[ParameterValue, ...]]]:

@@ -316,9 +316,7 @@ class RunVariables:
             group = self._run.record.group(key)
             assert group is not None
             steps = [self._run.record.steps[step] for step in group.steps]
-            lists: list[Any] = [small_result(self._run, step) for step in steps]
-            if any(type(each) is not list for each in lists):
-                return None
+            lists = [each for step in steps if type(each := small_result(self._run, step)) is list]
             return _table_of(key, nested, [result for each in lists for result in each], to_cells)
         parameters = self._run._joined_items(key)
         step = self._step(key)

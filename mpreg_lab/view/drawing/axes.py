@@ -44,9 +44,9 @@ def value_text(cell: Cell) -> str:
 def _brief_text(cell: Cell) -> str:
     """Return a label that fits below a column, such as `4.6e-4` for a value of `np.logspace`."""
     text = value_text(cell)
-    if type(cell) is not float or len(text) <= _LONGEST_LABEL or not is_drawable(cell):
+    if type(cell) is not float or len(text) <= _LONGEST_LABEL or not abs(cell) < 1000:
         return text
-    if 0.01 <= abs(cell) < 1e6:
+    if abs(cell) >= 0.01:
         return number_text(cell, 3)
     digits, _, power = f"{cell:.1e}".partition("e")
     return f"{digits.removesuffix('.0')}e{int(power)}"

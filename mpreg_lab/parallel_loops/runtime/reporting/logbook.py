@@ -102,7 +102,8 @@ class Logbook:
         """That of the innermost level of the present parallel run. None: an iteration is an item of the loop."""
         self._depth = 1
         """The number of levels that an iteration has variables of."""
-        self._most = MOST_ENTRIES
+        self._is_flat = False
+        """Whether nodes have got the combinations of several levels one by one."""
         self._room: _Room | None = None
         self._child: Logbook | None = None
         self._items: list[Any] | None = None
@@ -128,6 +129,10 @@ class Logbook:
         return (
             self.is_listed and self.is_detailed and bool(self.inner_levels) and (self._room is None or bool(self._room))
         )
+
+    @property
+    def _most(self) -> int:
+        return MOST_COMBINATIONS if self._is_flat else MOST_ENTRIES
 
     @property
     def _has_room(self) -> bool:
@@ -410,11 +415,11 @@ class Logbook:
             return
         rows = combinations_of(node, found, variables, MOST_COMBINATIONS)
         if rows is None:
-            if len(node.generators) > 1 and self._most == MOST_ENTRIES:
+            if len(node.generators) > 1 and not self._is_flat:
                 log.lacking = "the iterations of the inner loops"
             return
         cells = [(self._cells(setting), cells_of("result", value)) for setting, value in rows]
-        if len(cells) != log.done or self._most == MOST_ENTRIES:
+        if len(cells) != log.done or not self._is_flat:
             log.combinations = cells
             return
         for number, (setting, results) in enumerate(cells):  # The first items have run in the notebook.
@@ -435,8 +440,7 @@ class Logbook:
             log.here.count *= self._inner
             log.iterations.clear()
         self._set_levels(levels)
-        if len(levels) > 1:
-            self._most = MOST_COMBINATIONS
+        self._is_flat |= len(levels) > 1
         log.total = None if left is None else log.done + left
         self._next_to_send = log.done
         self._watch_outcomes()

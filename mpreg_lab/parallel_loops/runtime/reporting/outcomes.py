@@ -74,7 +74,7 @@ class Outcomes:
         """Return the variables that a block has certainly assigned, and whether it has certainly reached its end."""
         names: set[str] = set()
         for statement in block:
-            ways: list[Sequence[ast.stmt]] = []
+            ways: list[list[ast.stmt]] = []
             match statement:
                 case ast.Assign() | ast.AugAssign() | ast.AnnAssign(value=ast.expr()):
                     names |= self._bound[statement]
