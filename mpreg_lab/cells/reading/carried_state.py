@@ -118,13 +118,14 @@ class CarriedState:
             self._used |= (result or _Value()).sources
         return self._touched
 
-    def read_statement(self, statement: ast.stmt, variables: Mapping[str, object]) -> None:
-        """Read a statement that gets some variables. All that it assigns is used."""
+    def read_statement(self, statement: ast.stmt, variables: Mapping[str, object]) -> set[Place]:
+        """Read a statement that gets some variables. All that it assigns is used. Return the places in it."""
         given = {name: _Value(value, variable=name) for name, value in variables.items()}
-        self._frames, self._calls = [frame := _Frame(None, dict(given))], 0
+        self._touched, self._frames, self._calls = set(), [frame := _Frame(None, dict(given))], 0
         with suppress(RecursionError):
             self._value(statement)
         self._used |= _joined(value for name, value in frame.names.items() if value is not given.get(name)).reads
+        return self._touched
 
     def found(self) -> dict[Place, State]:
         """Return the state that is advanced and used."""

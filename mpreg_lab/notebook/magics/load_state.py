@@ -10,6 +10,7 @@ import builtins
 from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from numbers import Number
+from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from mpreg_lab.cells.reading.scopes import root_of
 
@@ -18,6 +19,8 @@ from .load_data import names_in
 _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomState"), ("torch", "Generator")}
 _GENERATORS |= {("faker", "Faker")}
 _TAKES_ONE = ("pop", "popleft", "popitem")
+_MAKE_VALUES = frozenset(("uuid", "random", "secrets", "time", "datetime", "json", "math"))
+"""Modules whose calls are no work for a node."""
 
 
 def first_lines(statements: list[ast.stmt], variables: Mapping[str, object]) -> list[ast.stmt]:
@@ -48,7 +51,7 @@ def only_takes(statement: ast.stmt, variables: Mapping[str, object]) -> bool:
     state = advanced(statement, variables)
     callees = [root_of(part.func) for part in ast.walk(statement) if isinstance(part, ast.Call)]
     names = [each.id for each in callees if isinstance(each, ast.Name)]
-    return bool(state) and all(name in state or _is_builtin(name, variables) for name in names)
+    return bool(state) and all(name in state or _makes_values(name, variables) for name in names)
 
 
 def assigned_by(statements: Iterable[ast.stmt]) -> set[str]:
@@ -72,8 +75,61 @@ def advanced(statement: ast.AST, variables: Mapping[str, object]) -> set[str]:
     return found
 
 
-def _is_builtin(name: str, variables: Mapping[str, object]) -> bool:
-    return name not in variables and hasattr(builtins, name)
+def counted_inside(statements: list[ast.stmt], index: int) -> set[str]:
+    """Return the variables of which a line advances a part, as in `stats["n"] += 1`, that a later line may use."""
+    reset = {path for each in statements[: index + 1] for path, advances in _stored_parts(each) if not advances}
+    used = {path for each in statements[index + 1 :] for path in _paths_in(each)}
+    return {
+        path[0]
+        for path, advances in _stored_parts(statements[index])
+        if advances and not any(path[: len(each)] == each for each in reset)
+        if any(path[: len(each)] == each[: len(path)] for each in used)
+    }
+
+
+def _stored_parts(statement: ast.stmt) -> Iterator[tuple[tuple[str, ...], bool]]:
+    """Yield the attributes and items that a line assigns, each with whether the new value depends on the old one."""
+    for part in ast.walk(statement):
+        if isinstance(part, ast.Assign | ast.AugAssign):
+            for target in part.targets if isinstance(part, ast.Assign) else [part.target]:
+                if not isinstance(target, ast.Name) and (path := _path_of(target)):
+                    operands = [part.value.left, part.value.right] if isinstance(part.value, ast.BinOp) else []
+                    yield path, isinstance(part, ast.AugAssign) or ast.unparse(target) in map(ast.unparse, operands)
+
+
+def _paths_in(node: ast.AST) -> Iterator[tuple[str, ...]]:
+    if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
+        inner: Iterable[ast.AST] = [node.func.value, *node.args, *node.keywords]  # A method can read any part.
+    elif path := _path_of(node):
+        yield path
+        inner = [part.slice for part in ast.walk(node) if isinstance(part, ast.Subscript)]
+    else:
+        inner = ast.iter_child_nodes(node)
+    for each in inner:
+        yield from _paths_in(each)
+
+
+def _path_of(node: ast.AST) -> tuple[str, ...]:
+    """Return a variable with its attributes and keys, up to the first key that is computed. Empty: it is none."""
+    parts: list[str] = []
+    while isinstance(node, ast.Attribute | ast.Subscript):
+        if isinstance(node, ast.Attribute):
+            parts.append(node.attr)
+        elif isinstance(node.slice, ast.Constant):
+            parts.append(repr(node.slice.value))
+        else:
+            parts.clear()
+        node = node.value
+    return (node.id, *reversed(parts)) if isinstance(node, ast.Name) else ()
+
+
+def _makes_values(name: str, variables: Mapping[str, object]) -> bool:
+    if name not in variables:
+        return hasattr(builtins, name)
+    value = variables[name]
+    if isinstance(value, ModuleType):
+        return value.__name__ in _MAKE_VALUES
+    return isinstance(value, type | FunctionType | BuiltinFunctionType) and value.__module__ in _MAKE_VALUES
 
 
 def _has_position(value: object) -> bool:

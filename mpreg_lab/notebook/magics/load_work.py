@@ -26,7 +26,7 @@ from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.workflow.model import Workflow
 
 from .load_data import MAGIC, arguments_with, names_in
-from .load_state import advanced, assigned_by, first_lines, only_takes
+from .load_state import advanced, assigned_by, counted_inside, first_lines, only_takes
 
 CellWork = Workflow | Varied | Rebuilt
 
@@ -71,6 +71,7 @@ class Executions:
         moved = {line for each in self._first for line in range(each.lineno, (each.end_lineno or 0) + 1)}
         self._text = "\n".join("" if line in moved else each for line, each in enumerate(text.split("\n"), 2))
         self._varied = {*turns.values, *assigned_by(self._first)}
+        self._taken_from = {name for each in self._first for name in advanced(each, variables)}
         self._before = {name: variables[name] for name in self._varied if name in variables}
 
     def __enter__(self) -> Self:
@@ -106,7 +107,7 @@ class Executions:
         if not calls and not self._varied:
             return built.workflow
         in_arguments = {part for call in draft.nested() for part in ast.walk(call.node)}
-        if calls <= in_arguments and (arguments := arguments_with(self._varied, built)) is not None:
+        if calls <= in_arguments and (arguments := arguments_with(self._varied | self._taken_from, built)) is not None:
             whole = ast.Expression(ast.Tuple([each.node for each in arguments], ast.Load()))
             code = compile(ast.fix_missing_locations(whole), "<request>", "eval")
             places = [Place(each.step, each.slot) for each in arguments]
@@ -168,14 +169,21 @@ class Executions:
                 continue
             lines, targets = range(statement.lineno, (statement.end_lineno or 0) + 1), assigned_by([statement])
             later = {name for each in self._statements[index + 1 :] for name in names_in(each)}
-            for name in sorted(advanced(statement, self._variables) - own - (targets - later)):
-                if not any((line, name) in here for line in lines):
+            counted = counted_inside(self._statements, index) & self._variables.keys() - targets
+            for name in sorted((advanced(statement, self._variables) - (targets - later) | counted) - own):
+                if name in counted or not any((line, name) in here for line in lines):
                     raise MagicError(
                         f"{MAGIC}: in line {statement.lineno}, each request would have the same copy of {name!r}. "
                         "Take the value in a line of its own, as in `key = next(ids)`, or give values with --each"
                     )
             copied = {name for name in names_in(statement) if not any((line, name) in here for line in lines)} - own
-            inside.read_statement(statement, {name: self._variables[name] for name in copied & self._variables.keys()})
+            given = {name: self._variables[name] for name in copied & self._variables.keys()}
+            places = inside.read_statement(statement, given)
+            if missed := sorted(name for name in self._varied if (id(self._variables), name) in places):
+                raise MagicError(
+                    f"{MAGIC}: in line {statement.lineno}, a function reads {missed[0]!r} as a global variable, so it "
+                    "would not get the value of its request. Pass it as an argument"
+                )
             for state in inside.found().values():
                 # Functions often add to a list that they are given, and the cell does not mean to keep that.
                 if state.variable and state.function and state.kind != "grows":

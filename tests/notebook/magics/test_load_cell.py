@@ -179,7 +179,7 @@ def test_each_list_starts_again_after_its_own_last_value(shell, names, monkeypat
 
 
 STATE = """
-import itertools, random, numpy, collections
+import itertools, json, random, numpy, collections
 rng, ids, n, own = numpy.random.default_rng(0), itertools.count(), 0, random.Random(0)
 keys, waiting = list(range(9)), collections.deque("abcde")
 def draw(): return own.random()
@@ -200,6 +200,8 @@ seen.clear()
         "key = rows.pop()['x']\npredict(key)",
         "a = same(1)\nkey = waiting.popleft()\npredict((a, key))",
         "key = keys.pop()\nkey = same(key)\npredict(key)",
+        "key = {'id': next(ids), 'body': json.dumps([n])}\npredict(key)",
+        "key = keys.pop()\npredict(len(keys))",
         "predict(next(ids))",
         "predict({'id': next(ids), 'draw': draw()})",
         "a = same(1)\npredict((a, next(ids)))",
@@ -225,6 +227,7 @@ def test_requests_get_what_three_executions_of_the_cell_get(shell, names, cell):
         "key = uuid.uuid4().hex\npredict(key)",
         "key = f'{uuid.uuid4()}'\npredict(key)",
         "body = {'id': uuid.uuid4()}\npredict(body['id'])",
+        "body = (next(once, 0), uuid.uuid4().hex)\npredict(body[1])",
         "predict(uuid.uuid4())",
         "key = random.random()\npredict(key)",
         "predict(random.random())",
@@ -248,6 +251,33 @@ def test_state_that_a_step_would_copy_is_refused_unless_nothing_needs_it(shell, 
     assert names["seen"] == []
     for cell in ("a = same(1)\nn += a", "x = rng.random()"):
         assert attempt(shell, f"{COUNTED} 3\n{cell}")[0] is None
+
+
+def test_a_counter_inside_a_variable_is_refused_if_a_later_line_uses_it(shell, names):
+    run(shell, "class Box: n = 0\nbox, stats, name = Box(), {'n': 0, 'size': 7, 'last': [0]}, 'n'")
+    for cell, variable in [
+        ("stats['n'] += 1\npredict(stats['n'])", "stats"),
+        ("stats[name] = stats[name] + 1\npredict(stats['n'])", "stats"),
+        ("stats['last'][0] += 1\npredict(stats)", "stats"),
+        ("box.n += 1\npredict(box.n)", "box"),
+    ]:
+        assert f"the same copy of {variable!r}" in str(attempt(shell, f"{COUNTED} 2\n{cell}")[0]), cell
+    for cell in (
+        "stats['n'] += 1\npredict(stats['size'])",
+        "stats['n'] = 6\nstats['n'] += 1\npredict(stats['n'])",
+        "stats = {'n': 6}\nstats['n'] += 1\npredict(stats['n'])",
+    ):
+        assert attempt(shell, f"{COUNTED} 2\n{cell}")[0] is None, cell
+    assert names["seen"] == [7] * 6
+
+
+def test_a_step_may_not_read_a_value_of_its_request_as_a_global(shell, names):
+    run(shell, "n = 0\ndef current(): return row\ndef outer(): return current()\ndef number(): return n")
+    for line, cell, expected in [
+        ("--each row=rows", "x = extract(row)\ny = outer()", "reads 'row' as a global"),
+        ("", "n += 1\ny = number()", "reads 'n' as a global"),
+    ]:
+        assert expected in str(attempt(shell, f"{COUNTED} 2 {line}\n{cell}")[0]), cell
 
 
 def test_a_seed_in_the_cell_is_named(shell, names):
