@@ -60,3 +60,17 @@ def test_add_takes_amounts_and_slots(shell):
 def test_without_a_cluster_the_error_has_the_command_that_starts_one(shell):
     with pytest.raises(RoutingError, match=r"%mpreg start node-1=gpu:0\.5"):
         execute(shell, "x = abs(-1) @ {'gpu': 0.5}")
+
+
+def test_numbers_that_begin_with_zero_each_mean_their_own_node(shell):
+    define(shell, "%mpreg start s0=shard:0 s2=shard:2 s1=shard:1\nfrom mpreg_lab import current_step")
+    define(shell, "def where(*_): return current_step().node")
+    define(shell, "%%mpreg_functions -r shard:1\ndef placed(*_): return current_step().node")
+
+    execute(shell, "seen = [where(n) @ f'shard:{n % 3}' for n in range(9)]\nothers = [placed(n) for n in range(4)]")
+
+    run = shell.user_ns["run"]
+    assert (run["seen"], run["others"]) == (["s0", "s1", "s2"] * 3, ["s1"] * 4)
+    shell.user_ns["cluster"].stop_node("s1")
+    with pytest.raises(RoutingError, match=r"Nodes with 'shard:1': none\. Node 's1' had it, but is gone\. Add a node"):
+        execute(shell, "one = where() @ 'shard:1'")
