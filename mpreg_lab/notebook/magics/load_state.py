@@ -8,7 +8,7 @@ from __future__ import annotations
 import ast
 import builtins
 from collections import deque
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from numbers import Number
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
@@ -19,6 +19,7 @@ from .load_data import names_in
 _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomState"), ("torch", "Generator")}
 _GENERATORS |= {("faker", "Faker")}
 _TAKES_ONE = ("pop", "popleft", "popitem")
+_ADDS_ONE = ("append", "appendleft")
 _MAKE_VALUES = frozenset(("uuid", "random", "secrets", "time", "datetime", "json", "math"))
 """Modules whose calls are no work for a node."""
 
@@ -79,12 +80,21 @@ def counted_inside(statements: list[ast.stmt], index: int) -> set[str]:
     """Return the variables of which a line advances a part, as in `stats["n"] += 1`, that a later line may use."""
     reset = {path for each in statements[: index + 1] for path, advances in _stored_parts(each) if not advances}
     used = {path for each in statements[index + 1 :] for path in _paths_in(each)}
-    return {
+    later = (part for each in statements[index + 1 :] for part in ast.walk(each))
+    measured = {ast.unparse(part) for part in later if isinstance(part, ast.Call)}
+    grown = _owners_of(_ADDS_ONE, statements[index : index + 1]) - _owners_of(("clear",), statements)
+    return {name for name in grown if f"len({name})" in measured} | {
         path[0]
         for path, advances in _stored_parts(statements[index])
         if advances and not any(path[: len(each)] == each for each in reset)
         if any(path[: len(each)] == each[: len(path)] for each in used)
     }
+
+
+def _owners_of(methods: Collection[str], statements: list[ast.stmt]) -> set[str]:
+    """Return the variables on which some lines call one of these methods."""
+    callees = [part.func for each in statements for part in ast.walk(each) if isinstance(part, ast.Call)]
+    return {ast.unparse(each.value) for each in callees if isinstance(each, ast.Attribute) and each.attr in methods}
 
 
 def _stored_parts(statement: ast.stmt) -> Iterator[tuple[tuple[str, ...], bool]]:

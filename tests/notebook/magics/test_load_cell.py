@@ -260,15 +260,18 @@ def test_a_counter_inside_a_variable_is_refused_if_a_later_line_uses_it(shell, n
         ("stats[name] = stats[name] + 1\npredict(stats['n'])", "stats"),
         ("stats['last'][0] += 1\npredict(stats)", "stats"),
         ("box.n += 1\npredict(box.n)", "box"),
+        ("rows.append(1)\npredict(len(rows))", "rows"),
     ]:
         assert f"the same copy of {variable!r}" in str(attempt(shell, f"{COUNTED} 2\n{cell}")[0]), cell
     for cell in (
         "stats['n'] += 1\npredict(stats['size'])",
         "stats['n'] = 6\nstats['n'] += 1\npredict(stats['n'])",
+        "rows.append(1)\npredict(7)",
+        "rows.clear()\nrows.append(1)\npredict(6 + len(rows))",
         "stats = {'n': 6}\nstats['n'] += 1\npredict(stats['n'])",
     ):
         assert attempt(shell, f"{COUNTED} 2\n{cell}")[0] is None, cell
-    assert names["seen"] == [7] * 6
+    assert names["seen"] == [7] * 10
 
 
 def test_a_step_may_not_read_a_value_of_its_request_as_a_global(shell, names):
