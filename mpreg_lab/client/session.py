@@ -194,8 +194,8 @@ class Session:
         )
 
     def has_id(self, run_id: RunId) -> bool:
-        """Whether a run or a call over a socket has this id."""
-        return run_id in self._sent or self.releases.has_id(run_id)
+        """Whether a run or a call has this id."""
+        return run_id in self._sent or self.releases.has_id(run_id) or run_id.startswith(self._name)
 
     @property
     def is_busy(self) -> bool:

@@ -184,6 +184,7 @@ class RemoteWatch(StatusWatch):
     def __init__(self, client: AsyncClient) -> None:
         super().__init__(client.look, is_remote=True)
         self._name = ""
+        self._entry: NodeName | None = None
         self._client = client
 
     async def find(self) -> None:
@@ -198,6 +199,7 @@ class RemoteWatch(StatusWatch):
             if self._name:
                 return
             raise
+        self._entry = described.node
         # MPREG servers have no generation, and send no status.
         members = {member.name: member for member in described.members if member.generation}
         # Only a connected cluster remembers them. Programs count the nodes in the status of a `Client`.
@@ -217,7 +219,8 @@ class RemoteWatch(StatusWatch):
         queued = sum(node.queued for node in nodes if node.heard)
         ended = {name for (name, _), node in self._subscriptions.items() if node.has_ended}
         unreached = frozenset(node.name for node in nodes if not node.heard) - ended
-        return ClusterStatus(self._name, "Client", not self.closed, tuple(nodes), queued=queued, out_of_reach=unreached)
+        status = ClusterStatus(self._name, "Client", not self.closed, tuple(nodes), queued=queued)
+        return msgspec.structs.replace(status, out_of_reach=unreached, entry=self._entry)
 
     def _as_stopped(self, node: NodeStatus) -> NodeStatus:
         """Mark a node that was stopped, and only goes on coordinating its runs."""
@@ -371,6 +374,7 @@ def node_status(message: Watched, *, heard: bool) -> NodeStatus:
         shares_process=message.shares_process,
         queued=message.queued,
         in_use=message.in_use,
+        steps=message.steps if heard else (),
     )
 
 

@@ -593,6 +593,11 @@ class ProcessLauncher(Launcher):
                 return
 
     async def start(self, spec: NodeSpec) -> ProcessHandle:
+        if spec.name == CLIENT:
+            raise ClusterSpecError(
+                f"a node process cannot be called {CLIENT!r}, which is the name of the entry node in this process. "
+                "Choose another name"
+            )
         self._home = self._home or spec.name
         spare = self._spare
         fits = spare is not None and spare.alive and spare.spec.environment == spec.environment

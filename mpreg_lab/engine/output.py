@@ -737,7 +737,7 @@ def capture() -> Iterator[Printed]:
             _PRINTED.reset(token)
 
 
-_OURS = re.compile(r"mpreg_lab[\\/](node|engine|protocol|stages|values|workflow)([\\/]\w+)+\.py$")
+_OURS = re.compile(r"mpreg_lab[\\/](node|engine|protocol|stages|values|workflow|notebook[\\/]in_order)([\\/]\w+)+\.py$")
 # The kernel generates a file name for each cell, which is meaningless to users.
 _CELL_FILE = re.compile(r'File "[^"\n]*[\\/]ipykernel_\d+[\\/]\d+\.py"|File "<ipython-input-[^"\n]*>"')
 _LINE_FILE = re.compile(r'File "<workflow \w+>"')

@@ -379,6 +379,7 @@ class Node:
             **self.memory.use_per_node()._asdict(),
             queued=self.runs.queued,
             in_use=in_use,
+            steps=self.calls.executor.oldest_steps(),
         )
 
     # --- messages ---

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from html import escape
 from itertools import combinations
+from types import MappingProxyType
 
 import msgspec
 
@@ -275,6 +276,7 @@ class Action(msgspec.Struct, frozen=True):
 
 
 _KILL = Action("kill", "Kill", "End the node without a shutdown, like a crash")
+_KILL_ENTRY = Action("kill", "Kill", f"{_KILL.title}. All runs that it coordinates fail, even with retries")
 _RESTART = Action("restart", "Restart", "Shut down the node and start it again")
 _LINK_ACTIONS = (
     Action("cut", "Cut", "Close the connections and refuse new ones"),
@@ -294,12 +296,13 @@ def _actions(summary: StatusSummary, node: NodeStatus) -> Iterator[Action]:
     status = summary.status
     if not status.can_change or node.life in _NOTES:
         return
+    kill = _KILL_ENTRY if node.name == status.entry else _KILL
     if summary.looks[node.name] in _GONE:
         yield Action("restart", "Start", "Start the node again")
     elif node.life is Life.PAUSED:
-        yield from (Action("resume", "Resume", "Resume the process"), _KILL, _RESTART)
+        yield from (Action("resume", "Resume", "Resume the process"), kill, _RESTART)
     else:
-        yield from (_KILL, Action("stop", "Stop", "Shut down the node"), _RESTART)
+        yield from (kill, Action("stop", "Stop", "Shut down the node"), _RESTART)
         if status.can_pause:
             yield Action("pause", "Pause", "Pause the process, so that it does not answer")
         if status.can_fault and summary.slowed_s(node.name):
@@ -312,8 +315,8 @@ class ActionRequest(msgspec.Struct, frozen=True, tag_field="kind", tag="do"):
     """An action that the user has requested.
 
     Attributes:
-        verb: The name of an available action, or "add".
-        node: The node, the name of a new node, or one end of a link.
+        verb: The name of an available action, "add", "open_run" or "close_run".
+        node: The node, the name of a new node, one end of a link, or `StepRow.key`.
         other: The other end of the link.
         resources: The resources of a new node.
     """
@@ -346,6 +349,7 @@ class SceneNode(msgspec.Struct, frozen=True):
         doubts: The nodes that it suspects or considers lost itself.
         note: Why the node cannot be changed here. Empty: it can.
         can_fault: Whether faults can be injected into its links.
+        is_entry: Whether it coordinates the runs of this notebook.
     """
 
     key: str
@@ -362,6 +366,7 @@ class SceneNode(msgspec.Struct, frozen=True):
     note: str
     can_fault: bool
     actions: list[Action]
+    is_entry: bool
 
 
 class SceneLink(msgspec.Struct, frozen=True):
@@ -413,6 +418,24 @@ class ClusterScene(msgspec.Struct, frozen=True):
     marks: dict[NodeState, str]
 
 
+class StepRow(msgspec.Struct, frozen=True):
+    """A running step.
+
+    Attributes:
+        function: Empty for code that has no name.
+        run: The name of its run. Empty if that is not known here, like `key`.
+        key: Identifies the run in a request to open it.
+        owner: The program that has started the run.
+    """
+
+    name: str
+    function: str
+    run: str
+    key: str
+    owner: str
+    ran_s: int
+
+
 class NodeLoad(msgspec.Struct, frozen=True):
     """The load of a node.
 
@@ -421,20 +444,25 @@ class NodeLoad(msgspec.Struct, frozen=True):
         words: A description for screen readers.
         share: The share of its slots that is in use, between 0 and 1.
         steps: The number of its steps by state.
+        running: The steps that have been running longest.
+        unnamed: The number of the other running steps.
     """
 
     line: str
     words: str
     share: float
     steps: str
+    running: list[StepRow]
+    unnamed: int
 
 
 class ClusterLoad(msgspec.Struct, frozen=True):
-    """The parts of the view that change with every step."""
+    """The parts of the view that change with every step. `is_silent`: no node reports, although some may be running."""
 
     work: str
     nodes: list[NodeLoad]
     usage: UsageTable
+    is_silent: bool
 
 
 def cluster_scene(status: ClusterStatus) -> ClusterScene:
@@ -479,6 +507,7 @@ def _node(summary: StatusSummary, node: NodeStatus, box: Rect) -> SceneNode:
         note=_NOTES.get(node.life, ""),
         can_fault=node.life is not Life.MPREG,
         actions=list(_actions(summary, node)),
+        is_entry=node.name == summary.status.entry and look not in _GONE,
     )
 
 
@@ -508,8 +537,8 @@ def _links(summary: StatusSummary, boxes: Sequence[Rect]) -> Iterator[SceneLink]
         yield SceneLink(i, j, state, words, f"M{_at(a.border(b.middle))}L{_at(b.border(a.middle))}", label)
 
 
-def cluster_load(status: ClusterStatus) -> ClusterLoad:
-    """Return the load of the nodes, in the order of the scene."""
+def cluster_load(status: ClusterStatus, rows: Mapping[NodeName, list[StepRow]] = MappingProxyType({})) -> ClusterLoad:
+    """Return the load of the nodes, in the order of the scene. `rows` has their running steps."""
     summary = StatusSummary(status)
     nodes = []
     for node in status.nodes:
@@ -517,9 +546,13 @@ def cluster_load(status: ClusterStatus) -> ClusterLoad:
         steps = f"{_load(node.running, node.waiting) or 'idle'}, {ended}" if node.heard else ""
         steps += f"; in use: {', '.join(_in_use(node))}" if node.heard and node.in_use else ""
         text = shorten(summary.line(node.name), TEXT_ROOM, SUBLABEL_PX)
-        nodes.append(NodeLoad(text, summary.words(node.name), min(1.0, node.running / node.slots), steps))
-    running, waiting = sum(node.running for node in status.nodes), sum(node.waiting for node in status.nodes)
-    return ClusterLoad(_load(running, waiting + status.queued, "step"), nodes, usage_table(status))
+        running, named = node.running if node.heard else 0, rows.get(node.name, [])
+        share = min(1.0, running / max(1, node.slots))  # A node that only coordinates has no slots.
+        nodes.append(NodeLoad(text, summary.words(node.name), share, steps, named, max(0, running - len(named))))
+    heard = [node for node in status.nodes if node.heard and status.running]
+    work = _load(sum(node.running for node in heard), sum(node.waiting for node in heard) + status.queued, "step")
+    is_silent = status.running and not heard and NodeState.SILENT in summary.looks.values()
+    return ClusterLoad(work, nodes, usage_table(status), is_silent)
 
 
 # --- the saved view -----------------------------------------------------------------------------------------------

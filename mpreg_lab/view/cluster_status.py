@@ -6,6 +6,7 @@ from enum import StrEnum
 
 import msgspec
 
+from mpreg_lab.protocol.messages import StepOnNode
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import ByName, FunctionName, NodeName, Resource
 from mpreg_lab.workflow.steps.text import plain
@@ -83,6 +84,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
         shares_process: Whether it runs in the process of a program, perhaps with other nodes.
         queued: The number of steps of the runs that it coordinates, which are ready and have not been sent to a node.
         in_use: The amounts of its resources that steps hold, such as `"gpu:1.5"`.
+        steps: The 20 steps that have been running longest, with `name`, `function` and `ran_s`. Empty on Dask.
     """
 
     name: NodeName
@@ -106,6 +108,7 @@ class NodeStatus(msgspec.Struct, frozen=True):
     shares_process: bool = False
     queued: int = 0
     in_use: tuple[Resource, ...] = ()
+    steps: tuple[StepOnNode, ...] = ()
 
     @property
     def speaks(self) -> bool:
@@ -146,6 +149,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
         notice: What the user should know besides, such as why an adaptive cluster does not shrink.
         queued: The number of steps that are ready and have not been sent to a node, in all runs.
         out_of_reach: The nodes elsewhere that are not heard, but may be running: the link to them may be down.
+        entry: The node that coordinates the runs of this program, if that is known.
+        machine_bytes: The memory of the machine, if all nodes are known to share it. Otherwise 0.
     """
 
     name: str
@@ -159,6 +164,8 @@ class ClusterStatus(msgspec.Struct, frozen=True):
     notice: str = ""
     queued: int = 0
     out_of_reach: frozenset[NodeName] = frozenset()
+    entry: NodeName | None = None
+    machine_bytes: int = 0
 
     __dir__ = public_dir
 
@@ -208,6 +215,7 @@ class ClusterStatus(msgspec.Struct, frozen=True):
                 cpu_share=None,
                 steps_per_s=None,
                 queued=0,
+                steps=(),
             )
             for node in self.nodes
         )

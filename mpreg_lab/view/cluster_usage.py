@@ -53,19 +53,19 @@ def usage_table(status: ClusterStatus) -> UsageTable:
     for node in status.nodes:
         own = [node] if node.name in names else []
         rows.append(_row(line(node.name, 200), own, sharing if own and node.shares_process else own))
-    total = _row("All nodes", live, live) if len(rows) > 1 else None
+    total = _row("All nodes", live, live, status.machine_bytes) if len(rows) > 1 else None
     who = "The nodes" if len(sharing) == len(live) else f"{len(sharing)} of the nodes"
     return UsageTable(rows, total, _SHARED.format(who) if len(sharing) > 1 else "")
 
 
-def _row(name: str, nodes: Sequence[NodeStatus], processes: Sequence[NodeStatus]) -> UsageRow:
+def _row(name: str, nodes: Sequence[NodeStatus], processes: Sequence[NodeStatus], most_bytes: int = 0) -> UsageRow:
     """Return the steps of `nodes`, and the usage of the processes in which the nodes `processes` run."""
     if not nodes:
         return UsageRow(name, Reading(), Reading(), Reading(), Reading())
     if not any(node.memory_bytes or node.memory_limit_bytes or node.shares_process for node in processes):
         return UsageRow(name, _cpu(processes), Reading(), Reading(), _throughput(nodes))  # Memory is not reported.
     spilled = Reading(size(sum(node.spilled_bytes for node in processes)), title="Results on disk")
-    return UsageRow(name, _cpu(processes), _memory(processes), spilled, _throughput(nodes))
+    return UsageRow(name, _cpu(processes), _memory(processes, most_bytes), spilled, _throughput(nodes))
 
 
 def _cpu(nodes: Sequence[NodeStatus]) -> Reading:
@@ -78,8 +78,9 @@ def _cpu(nodes: Sequence[NodeStatus]) -> Reading:
     return Reading(f"{cores:.0%}", min(1.0, cores / slots), "100% is one processor. The bar is full at one per slot")
 
 
-def _memory(nodes: Sequence[NodeStatus]) -> Reading:
+def _memory(nodes: Sequence[NodeStatus], most_bytes: int) -> Reading:
     used, limit = sum(node.memory_bytes for node in nodes), sum(node.memory_limit_bytes for node in nodes)
+    limit = min(limit, most_bytes or limit)  # Added nodes get the limit of the first ones.
     title = f"{size(sum(node.results_bytes for node in nodes))} of it are large results"
     if not all(node.memory_limit_bytes for node in nodes):
         return Reading(size(used), title=title)

@@ -62,6 +62,7 @@ def test_nodes_and_links_are_shown_and_changed_by_mouse_and_keyboard(lab: Lab):
     assert lab.run_cell(0)
     assert lab.run_cell(1)
     expect(headline(lab)).to_have_text("4 nodes: 4 up")
+    expect(view(lab).get_by_role("button", name="entry node")).to_have_attribute("data-key", "ingest")
     lab.screenshot("cluster_view", view(lab))
 
     node(lab, "process").click()
@@ -76,9 +77,9 @@ def test_nodes_and_links_are_shown_and_changed_by_mouse_and_keyboard(lab: Lab):
     expect(view(lab).locator(".mpreg-panel")).to_be_hidden()
 
     node(lab, "spare").press("Enter")
-    expect(view(lab).get_by_role("button", name="Kill", exact=True)).to_be_focused()
-    lab.page.keyboard.press("Tab")
-    lab.page.keyboard.press("Enter")
+    expect(view(lab).get_by_role("button", name="Close", exact=True)).to_be_focused()
+    for key in ("Tab", "Tab", "Enter"):
+        lab.page.keyboard.press(key)
     expect(headline(lab)).to_have_text("4 nodes: 3 up, 1 stopped")
     press(lab, "Start")
     expect(headline(lab)).to_have_text("4 nodes: 4 up")
@@ -129,11 +130,25 @@ def test_a_click_works_while_a_cell_is_blocked(lab: Lab):
     expect(node(lab, "output")).to_contain_text("1 running")
 
     node(lab, "output").click()
+    step = view(lab).locator(".mpreg-step-row")
+    expect(step).to_have_text(re.compile(r"s\d+ swait_for_ever · run: s · from this notebook"))
+    press(lab, "s")
+    opened = lab.output(1).locator(".mpreg-run")
+    expect(opened.locator(".mpreg-headline")).to_contain_text("1 running")
+    lab.screenshot("cluster_steps", lab.output(1))
     press(lab, "Kill")
 
     expect(headline(lab)).to_have_text("4 nodes: 3 up, 1 dead")
     assert not lab.finished()
     expect(lab.output(2)).to_contain_text("NodeLostError")
+    expect(step).to_have_count(0)
+    expect(opened.locator(".mpreg-headline")).to_contain_text("1 failed")
+    view(lab).get_by_role("button", name="Close the run").click()
+    expect(opened).to_have_count(0)
+
+    lab.page.evaluate("jupyterapp.shell.currentWidget.sessionContext.shutdown()")
+    expect(view(lab).locator(".mpreg-out-of-date")).to_contain_text("The kernel is not connected")
+    lab.screenshot("cluster_out_of_date", lab.output(1))
 
 
 def test_the_saved_output_is_updated_with_the_cluster_and_remains_without_a_kernel(lab: Lab):
@@ -152,6 +167,7 @@ def test_the_saved_output_is_updated_with_the_cluster_and_remains_without_a_kern
     assert "3 up, 1 dead" in saved[1].data["text/html"]
     assert saved[1].data["text/plain"] == "LocalCluster 'lab', 4 nodes: 3 up, 1 dead"
     expect(twin).to_be_visible()
+    expect(twin).to_contain_text(re.compile(r"as of \d{4}-\d\d-\d\d \d\d:\d\d"))
     lab.screenshot("cluster_saved", lab.output(1))
 
 

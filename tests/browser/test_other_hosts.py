@@ -117,6 +117,8 @@ def test_the_host_gets_only_the_keys_that_a_view_does_not_use(host: EditorPage):
         return host.page.evaluate("keys.splice(0)")
 
     assert passed(view.locator(".mpreg-node").first, "ArrowDown", "ArrowRight", "+", "0") == []
+    view.locator(".mpreg-node").first.click()
+    assert passed(view.locator(":focus"), "ArrowDown", "ArrowUp", "ArrowRight", "Escape") == []
     assert passed(view.get_by_role("tab", name="Graph"), "End", "Home", "ArrowRight", "Enter") == []
     host.exchange()
     assert passed(view.locator(".mpreg-variables button").first, "ArrowDown", "ArrowUp") == []

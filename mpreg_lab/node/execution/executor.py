@@ -8,10 +8,12 @@ in batches, at the end of a chain and every 20 ms while calls are running. `call
 from __future__ import annotations
 
 import asyncio
+import heapq
 import math
 from collections import deque
 from collections.abc import Callable, Collection, Iterable, Sequence
 from functools import partial
+from operator import itemgetter
 from weakref import WeakSet
 
 from msgspec.structs import force_setattr, replace
@@ -30,6 +32,7 @@ from mpreg_lab.node.functions import Function
 from mpreg_lab.node.router import ONE_AHEAD_S
 from mpreg_lab.node.state_lock import StateLock
 from mpreg_lab.protocol.messages import (
+    MOST_NAMED_STEPS,
     BatchHandedBack,
     BatchReturned,
     Call,
@@ -40,6 +43,7 @@ from mpreg_lab.protocol.messages import (
     CallStarted,
     CallWaiting,
     Outcome,
+    StepOnNode,
     spans_of,
 )
 from mpreg_lab.step_context import cancel_started, enter_step
@@ -292,6 +296,21 @@ class Executor:
     def under_way(self) -> int:
         """The number of chains with a running call."""
         return sum(job.since_s is not None for job in self._started_jobs())
+
+    def oldest_steps(self) -> tuple[StepOnNode, ...]:
+        """Return the steps that have been running longest, the oldest first."""
+        started = [(since_s, job.position, job) for job in self._started_jobs() if (since_s := job.since_s) is not None]
+        now_s, found = runtime.monotonic(), []
+        for since_s, position, job in heapq.nsmallest(MOST_NAMED_STEPS, started, key=itemgetter(0)):
+            calls = job.calls
+            if position == len(calls):  # Its thread has continued in the meantime.
+                continue
+            if type(calls) is BatchCalls:  # Creating its Call would load the arguments.
+                name, function = calls.steps[position], calls.function
+            else:
+                name, function = calls[position].step, calls[position].function
+            found.append(StepOnNode(job.run, name, function, max(0, int(now_s - since_s))))
+        return tuple(found)
 
     def stop(self) -> None:
         """Start no more calls, cancel async calls, and end the threads. Running sync calls continue unobserved."""

@@ -4,26 +4,36 @@ from __future__ import annotations
 
 import contextvars
 import threading
+import time
 import weakref
 from collections.abc import Callable
+from contextlib import suppress
 from itertools import count
-from queue import SimpleQueue
+from queue import Empty, SimpleQueue
 from typing import TYPE_CHECKING
 
+from msgspec.structs import replace
+
 from mpreg_lab.client.frontend import Watchable
-from mpreg_lab.cluster.local import Launched
+from mpreg_lab.cluster.local import Launched, LocalCluster
 from mpreg_lab.errors import ClusterStoppedError, MpregError
 from mpreg_lab.notebook.kernel.current_cell import release_with_cell
 from mpreg_lab.notebook.kernel.shell import notebook_shell
+from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.system.machine import usable_memory_bytes
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, cluster_text
-from mpreg_lab.view.cluster_status import ClusterStatus, NodeState
+from mpreg_lab.view.cluster_status import ClusterStatus, Life, NodeState
 from mpreg_lab.view.formats.style import line
+
+from .cluster_steps import ClusterSteps
 
 if TYPE_CHECKING:
     from mpreg_lab.notebook.widgets.cluster_view import ClusterView
 
 _PATIENCE = 4
 """The number of attempts to get a status. Each waits up to a second, which can be too short on a busy machine."""
+_AGAIN_S = 1.0
+"""How often a status with running steps is shown again, because they get older."""
 
 
 class ClusterDisplay:
@@ -65,16 +75,26 @@ class ClusterDisplay:
         from mpreg_lab.notebook.widgets.cluster_view import ClusterView
 
         view = ClusterView()
-        view.update(status)
+        view.update(_with_own_facts(self.cluster, status), ClusterSteps(self.cluster).rows(status))
         return view
 
     def _feed(self, view: ClusterView, save: Callable[[ClusterStatus], object]) -> None:
+        cluster, steps = weakref.ref(self.cluster), ClusterSteps(self.cluster)
+
         def show(status: ClusterStatus) -> None:
-            view.update(status)
+            view.update(_with_own_facts(cluster(), status), steps.rows(status))
             save(status)
 
+        def take(order: ActionRequest) -> None:
+            if order.verb == "close_run":
+                view.show_run()
+            elif order.verb == "open_run":
+                feed.attempt(lambda: view.show_run(*steps.open(order.node)))
+            else:
+                feed.order(order)
+
         feed = ClusterFeed(self.cluster, show, view.tell)
-        view.on_order(feed.order)
+        view.on_order(take)
         view.on_close(feed.close)
 
     def __repr__(self) -> str:
@@ -98,7 +118,25 @@ class ClusterOutput:
         at_rest = status.at_rest()
         if at_rest != self._status and not (self._status and _is_forgetful(status, self._status)):
             self._status = at_rest
-            self._output.show({"text/html": cluster_html(status), "text/plain": cluster_text(status)})
+            self._output.show({"text/html": _with_time(cluster_html(status)), "text/plain": cluster_text(status)})
+
+
+def _with_time(html: str) -> str:
+    """Add the time to a static view, in a section that nbval does not compare."""
+    if is_in_nbval():  # Without our plugin, it would compare the time.
+        return html
+    note = f"Saved view, as of {time.strftime('%Y-%m-%d %H:%M')}. Run the cell again for the current state."
+    return f'{html.removesuffix("</div>")}<section class="mpreg-added"><small>{note}</small></section></div>'
+
+
+def _with_own_facts(cluster: Watchable | None, status: ClusterStatus) -> ClusterStatus:
+    """Add what only the program that has started a cluster knows."""
+    if not isinstance(cluster, LocalCluster):
+        return status
+    handle = cluster._entry.handle
+    is_on_this_machine = all(node.life not in (Life.ELSEWHERE, Life.MPREG) for node in status.nodes)
+    machine_bytes = (usable_memory_bytes() or 0) if is_on_this_machine else 0
+    return replace(status, entry=None if handle is None else handle.spec.name, machine_bytes=machine_bytes)
 
 
 def _heard(cluster: Watchable) -> ClusterStatus:
@@ -139,6 +177,7 @@ class ClusterFeed:
         self._show, self._tell = show, tell
         self._statuses: SimpleQueue[ClusterStatus | None] = SimpleQueue()  # None: the view was closed.
         self._orders: SimpleQueue[ActionRequest | None] = SimpleQueue()  # None: the feed has ended.
+        self._numbers = count(1)
         self._unwatch = cluster.watch(self._statuses.put)
         for work, name in ((self._show_all, "mpreg-cluster-feed"), (self._do_all, "mpreg-cluster-orders")):
             # The context identifies the cell for the kernel. ipykernel 7.0 rejects updates without it.
@@ -149,23 +188,32 @@ class ClusterFeed:
         """Execute an action after all earlier ones, and report its progress to the view."""
         self._orders.put(order)
 
+    def attempt(self, action: Callable[[], object]) -> None:
+        """Call a function on this thread, and report its error to the view."""
+        try:
+            action()
+        except MpregError as error:
+            self._tell(ActionProgress(next(self._numbers), line(str(error), 600), failed=True))
+
     def close(self) -> None:
         self._unwatch()
         self._statuses.put(None)
 
     def _show_all(self) -> None:
-        while (status := self._statuses.get()) is not None:
+        status = self._statuses.get()
+        while status is not None:
             if self._statuses.empty():
                 self._show(status)
             if not status.running:
                 break
+            is_busy = any(node.heard and node.running for node in status.nodes)
+            with suppress(Empty):
+                status = self._statuses.get(timeout=_AGAIN_S if is_busy else None)
         self._orders.put(None)
 
     def _do_all(self) -> None:
-        for number in count(1):
-            order = self._orders.get()
-            if order is None:
-                return
+        while (order := self._orders.get()) is not None:
+            number = next(self._numbers)
             words = [order.verb.replace("_", " "), " to ".join(line(end) for end in (order.node, order.other) if end)]
             self._tell(ActionProgress(number, f"{' '.join(filter(None, words))}…", busy=True))
             try:

@@ -135,6 +135,7 @@ class RunDisplay:
             workflow=lambda: self._run.workflow,
             cancel=lambda: self._run.cancel(),
             fetch=self._fetch,
+            result=lambda step: self._run[step],
             is_small=lambda step: is_shown_when_opened(self._run, step),
             is_released=lambda step: is_released(self._run, StepName(step)),
             compute=self._compute,

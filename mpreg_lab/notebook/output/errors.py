@@ -27,11 +27,10 @@ from mpreg_lab.errors import (
     UnserialisableArgumentError,
 )
 from mpreg_lab.notebook.earlier_runs import words_for
-from mpreg_lab.notebook.kernel.shell import notebook_shell
 from mpreg_lab.types import StepName
 from mpreg_lab.values.packing.error_pickling import notes_of
 from mpreg_lab.view.formats.style import counted, listed
-from mpreg_lab.view.formats.tracebacks import Frame, folded_trace, own_frame, trace_parts
+from mpreg_lab.view.formats.tracebacks import cell_number, folded_trace, own_frame, trace_parts
 from mpreg_lab.view.summaries.alerts import note_on_reused_inputs
 from mpreg_lab.view.summaries.failures import failure_groups, name_of, title_of
 from mpreg_lab.workflow.cell_lines import EXCERPT
@@ -152,7 +151,7 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
     if len(frames) < 3:
         frames = [f"{plain(step.failure.type_name)}: {plain(step.failure.message)}"]
     lead = []
-    if (own := own_frame(trace)) is not None and ((number := _cell_of(own)) or len(parts) > 1):
+    if (own := own_frame(trace)) is not None and ((number := cell_number(own)) or len(parts) > 1):
         place = replace(own, file=f"Cell In[{number}]") if number else own
         above = f'  File "{own.file}", line {own.number}{own.function}'
         last = max((row for row, text in enumerate(frames) if text.startswith(("  File ", "  ["))), default=0)
@@ -161,18 +160,6 @@ def _failed_step(run: Run, step: StepRecord, cell: str, lines: Mapping[StepName,
         else:
             lead = [f"  {place}"]
     return [title, *lead, *_mark(cell, lines, step.name, trace), "", *frames]
-
-
-def _cell_of(frame: Frame) -> int | None:
-    """Return the number of the latest cell that has the line of a frame. Nodes do not know these numbers."""
-    shell = notebook_shell()
-    if shell is None or shell.history_manager is None or frame.file != "notebook cell" or not frame.code:
-        return None
-    for number, text in reversed([*enumerate(shell.history_manager.input_hist_raw)]):
-        # IPython removes empty lines at the beginning of a cell.
-        if [line.strip() for line in text.lstrip("\n").split("\n")[frame.number - 1 : frame.number]] == [frame.code]:
-            return int(number)
-    return None
 
 
 def _mark(cell: str, lines: Mapping[StepName, int], step: str, trace: str = "") -> list[str]:

@@ -3,13 +3,15 @@
 
 import { hasFault, linkState, orderedLink } from "./cluster_selection.js";
 import { createButton, createFacts, element, hasFocus, redraw, setText, svgElement } from "./dom.js";
+import { formatDuration } from "./text.js";
 
 /** @import { Child } from "./dom.js" */
-/** @import { Action, ActionRequest } from "./cluster_messages.d.ts" */
+/** @import { Action, ActionRequest, StepRow } from "./cluster_messages.d.ts" */
 /** @import { Selection } from "./cluster_selection.js" */
 /** @import { ClusterView } from "./cluster_view.js" */
 
 const NO_STATUS = "M3 8H13";
+const ENTRY = "This is the entry node. If it is killed, the runs of this notebook fail, even with retries.";
 
 export class ClusterPanel {
   /** @param {ClusterView} view */
@@ -57,10 +59,10 @@ export class ClusterPanel {
     this.markPath.setAttribute("d", look ? scene.marks[look] : NO_STATUS);
   }
 
-  /** The element that gets the focus when the panel opens. */
+  /** The element that gets the focus when the panel opens. It is never an action, which Enter would execute. */
   get firstControl() {
     /** @type {HTMLElement | null} */
-    const control = this.body.querySelector("input, [data-action]");
+    const control = this.body.querySelector("input");
     return control ?? this.closeButton;
   }
 
@@ -79,11 +81,13 @@ export class ClusterPanel {
    */
   createNode(index) {
     const { scene, load } = this.view;
-    const { key, look, doubters, doubts, slots, resources, functions, note, actions } = scene.nodes[index];
-    const { steps } = load.nodes[index];
+    const { key, look, doubters, doubts, slots, resources, functions, note, actions, is_entry } = scene.nodes[index];
+    const { steps, running, unnamed } = load.nodes[index];
     const others = scene.nodes.flatMap((_, other) => (other === index ? [] : [this.createLinkRow(index, other)]));
     return [
       this.createActions(actions, { node: key }),
+      is_entry ? element("p", { class: "mpreg-entry-note" }, ENTRY) : null,
+      running.length ? this.createSteps(running, unnamed) : null,
       note ? createNote(note) : null,
       createFacts(
         Object.entries({ State: look, "Suspected by": doubters, Peers: doubts, Steps: steps, Slots: String(slots) }),
@@ -93,6 +97,24 @@ export class ClusterPanel {
       others.length ? element("div", { class: "mpreg-head" }, element("b", {}, "Links")) : null,
       ...others,
     ];
+  }
+
+  /**
+   * @param {StepRow[]} steps
+   * @param {number} unnamed The number of further steps.
+   */
+  createSteps(steps, unnamed) {
+    const rows = steps.map(({ name, function: called, run, key, owner, ran_s }) => {
+      const open = () => this.view.send({ verb: "open_run", node: key });
+      const title = key ? createButton("mpreg-link", name, open, { title: "Show its run" }) : element("b", {}, name);
+      const age = element("span", { class: "mpreg-step-age" }, ran_s < 60 ? `${ran_s} s` : formatDuration(ran_s));
+      const about = [called === name ? "" : called, run && `run: ${run}`, `from ${owner}`].filter(Boolean).join(" · ");
+      const attributes = { class: "mpreg-step-row", "data-key": `${key} ${name}` };
+      return element("div", attributes, title, age, element("span", { class: "mpreg-muted" }, about));
+    });
+    const more = unnamed ? createNote(`and ${unnamed.toLocaleString("en")} more`) : null;
+    const head = element("div", { class: "mpreg-head" }, element("b", {}, "Running"));
+    return element("section", { class: "mpreg-node-steps" }, head, ...rows, more);
   }
 
   /**
@@ -155,7 +177,6 @@ export class ClusterPanel {
       const key = `${verb} ${target.node} ${target.other ?? ""}`;
       return createButton("mpreg-button", label, () => this.view.send({ ...target, verb }), {
         title,
-        "data-action": key,
         "data-key": key,
       });
     });

@@ -88,6 +88,7 @@ export class ClusterPicture {
     const text = createText(offers ? 2 : 1, "mpreg-sublabel", "");
     const bar = { x: x + 8, y: y + height - 6, width: width - 16, height: 3, rx: 1.5 };
     const load = svgElement("rect", { ...bar, class: "mpreg-load", width: 0 });
+    const entry = svgElement("text", { class: "mpreg-sublabel mpreg-entry", x: x + width - 7, y: y + 11 });
     const title = svgElement("title");
     const group = svgElement(
       "g",
@@ -100,21 +101,23 @@ export class ClusterPicture {
       text,
       svgElement("rect", { ...bar, class: "mpreg-slots" }),
       load,
+      entry,
     );
-    return { group, mark, text, load, title };
+    return { group, mark, text, load, title, entry };
   }
 
   update() {
     const { scene, load } = this.view;
-    load.nodes.forEach(({ line, words, share }, i) => {
+    load.nodes.forEach(({ line, words, share, running }, i) => {
       const node = this.nodes[i];
-      const { look, box } = scene.nodes[i];
+      const { look, box, is_entry } = scene.nodes[i];
       node.group.setAttribute("class", `mpreg-node mpreg-${look}`);
-      node.group.setAttribute("aria-label", words);
+      node.group.setAttribute("aria-label", is_entry ? `${words}, entry node` : words);
       node.mark.setAttribute("d", scene.marks[look]);
       node.load.setAttribute("width", String(Math.max(0, (box.width - 16) * share)));
       setText(node.text, line);
-      setText(node.title, words);
+      setText(node.entry, is_entry ? "entry" : "");
+      setText(node.title, [words, ...running.map((step) => step.name)].join("\n"));
     });
     const suspicions = scene.doubts.filter((doubt) => doubt.path);
     redraw(this.suspicions, ...suspicions.map((doubt) => this.createSuspicion(doubt)));

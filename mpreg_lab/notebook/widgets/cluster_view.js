@@ -6,7 +6,7 @@ import { ClusterPanel } from "./cluster_panel.js";
 import { ClusterPicture } from "./cluster_picture.js";
 import { moveSelection } from "./cluster_selection.js";
 import { ClusterUsage } from "./cluster_usage.js";
-import { createButton, element, setText } from "./dom.js";
+import { createButton, element, hasFocus, setText } from "./dom.js";
 import { createWhenReady, onChange, sendMessage } from "./notebook_page.js";
 import { hideSavedCopies } from "./saved_output.js";
 import { tolerateSlowPage } from "./slow_page.js";
@@ -22,17 +22,33 @@ import { ViewInput } from "./view_input.js";
  * @property {messages.ClusterScene} scene
  * @property {messages.ClusterLoad} load
  * @property {Partial<messages.ActionProgress>} notice
+ * @property {string} opened_run
+ */
+
+/**
+ * The part of anywidget's host that shows a widget inside another.
+ *
+ * @typedef {{ getWidget: (ref: string) => Promise<{ render: (place: { el: HTMLElement, signal: AbortSignal }) => unknown }> }} Host
  */
 
 const DISCONNECTED = "The kernel of this cluster is gone, so nothing can be changed here. Run the cell again.";
+const CHECK_EVERY_MS = 1000;
 
 export class ClusterView {
   /**
-   * @param {Model<Traits>} model
+   * @param {Model<Traits> & { widget_manager?: any }} model
    * @param {HTMLElement} parent
+   * @param {Host} host
    */
-  constructor(model, parent) {
+  constructor(model, parent, host) {
     this.model = model;
+    this.host = host;
+    this.kernelId = model.widget_manager?.kernel?.id;
+    this.hasLostKernel = false;
+    /** When the view was last known to be up to date; null: not since this page was loaded. */
+    this.knownAt = /** @type {Date | null} */ (null);
+    this.shownRun = "";
+    this.showingRun = new AbortController();
     this.scene = model.get("scene");
     this.load = model.get("load");
     /** @type {Selection | null} */
@@ -59,6 +75,10 @@ export class ClusterView {
       this.noticeText,
       createButton("mpreg-quiet", "✕", () => this.dismissNotice(), { "aria-label": "Dismiss" }),
     );
+    this.age = element("div", { class: "mpreg-out-of-date", role: "status", hidden: true });
+    this.closeRunButton = createButton("mpreg-button", "Close the run", () => this.send({ verb: "close_run" }));
+    // It is beside the root, whose styles and keys are not those of a run.
+    this.run = element("div", { class: "mpreg-opened-run" });
     this.pane = element("div", { class: "mpreg-pane mpreg-cluster-pane", tabindex: "-1" });
     this.picture = new ClusterPicture(this, this.pane);
     this.panel = new ClusterPanel(this);
@@ -76,12 +96,13 @@ export class ClusterView {
         this.title,
         this.headline,
         this.work,
-        element("span", { class: "mpreg-cluster-actions" }, this.healButton, this.addButton),
+        element("span", { class: "mpreg-cluster-actions" }, this.closeRunButton, this.healButton, this.addButton),
       ),
+      this.age,
       this.main,
       this.notice,
     );
-    parent.append(this.root);
+    parent.append(this.root, this.run);
     this.input = new ViewInput(this.root);
 
     this.scheduleUpdate = () => {
@@ -89,19 +110,24 @@ export class ClusterView {
     };
     // After a restart of the kernel the buttons do nothing. Show the saved picture instead, if there is one.
     this.handleRestart = () => {
+      this.hasLostKernel = true;
       if (this.savedOutputs.any()) this.dispose();
     };
-    this.stopListening = onChange(model, ["scene", "load", "notice"], this.scheduleUpdate);
+    this.stopListening = onChange(model, ["scene", "load", "notice", "opened_run"], this.scheduleUpdate);
     model.on("comm_live_update", this.handleRestart);
     this.stopFollowingTheme = followTheme(this.root);
     this.savedOutputs = hideSavedCopies(this.root, model);
     this.resizeObserver = new ResizeObserver(([entry]) => this.resize(entry.contentRect.width));
     this.resizeObserver.observe(this.main);
+    this.ageTimer = setInterval(() => this.updateAge(), CHECK_EVERY_MS);
     this.update();
   }
 
   dispose() {
     this.stopListening();
+    clearInterval(this.ageTimer);
+    this.showingRun.abort();
+    this.run.remove();
     this.input.dispose();
     this.model.off("comm_live_update", this.handleRestart);
     cancelAnimationFrame(this.frame);
@@ -136,9 +162,42 @@ export class ClusterView {
     this.healButton.hidden = !isRunning || !scene.can_heal;
     if (!isRunning && this.opened) this.close();
     this.updateNotice();
+    this.updateAge();
+    this.updateRun();
     this.picture.update();
     this.usage.update(load.usage);
     this.panel.update();
+  }
+
+  /** Says if the view is out of date. Only JupyterLab and Notebook 7 give access to the connection of the kernel. */
+  updateAge() {
+    const kernel = this.model.widget_manager?.kernel;
+    const isCutOff = this.kernelId && (kernel?.id !== this.kernelId || kernel.connectionStatus !== "connected");
+    let reason = this.load.is_silent ? "No node answers" : "";
+    if (isCutOff || this.hasLostKernel) reason = "The kernel is not connected";
+    if (!reason) this.knownAt = new Date();
+    const since = this.knownAt ? ` since ${this.knownAt.toLocaleTimeString()}` : "";
+    setText(this.age, reason && `Out of date${since}. ${reason}.`);
+    this.age.hidden = !reason;
+    this.root.classList.toggle("mpreg-stale-cluster", Boolean(reason));
+  }
+
+  /** Shows the run that was opened with a click on one of its steps. */
+  async updateRun() {
+    const id = this.model.get("opened_run") ?? "";
+    this.closeRunButton.hidden = !id;
+    if (id === this.shownRun) return;
+    this.shownRun = id;
+    this.showingRun.abort();
+    this.showingRun = new AbortController();
+    const { signal } = this.showingRun;
+    const el = element("div");
+    this.run.replaceChildren(el);
+    if (!id) return;
+    const widget = await this.host.getWidget(`anywidget:${id}`);
+    if (signal.aborted) return;
+    await widget.render({ el, signal });
+    if (hasFocus(this.root)) el.scrollIntoView({ block: "nearest" });
   }
 
   updateNotice() {
@@ -214,9 +273,9 @@ function initialize({ model }) {
   tolerateSlowPage(model);
 }
 
-/** @param {{ model: Model<Traits>, el: HTMLElement }} context */
-function render({ model, el }) {
-  return createWhenReady(model, ["scene", "load"], () => new ClusterView(model, el));
+/** @param {{ model: Model<Traits>, el: HTMLElement, host: Host }} context */
+function render({ model, el, host }) {
+  return createWhenReady(model, ["scene", "load"], () => new ClusterView(model, el, host));
 }
 
 export default { initialize, render };

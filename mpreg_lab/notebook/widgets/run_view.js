@@ -41,7 +41,8 @@ import { ViewInput } from "./view_input.js";
  */
 
 /** @typedef {"rerun" | "rerun_failed" | "rerun_outdated"} Rerun */
-/** @typedef {"alive" | "compute" | "debug" | "printed" | "released" | Rerun | "result" | "stack" | "trace"} Question */
+/** @typedef {"arguments" | "large_arguments"} ForArguments */
+/** @typedef {"alive" | ForArguments | "compute" | "debug" | "printed" | "released" | Rerun | "result" | "stack" | "trace"} Question */
 
 /**
  * What is known of the answer to a question. While the kernel is silent, `hint` says why that may be.
@@ -52,6 +53,7 @@ import { ViewInput } from "./view_input.js";
  * @property {string} [error]
  * @property {ResultsPage} [page]
  * @property {Rendered} [result]
+ * @property {Record<string, import("./run_messages.d.ts").Preview | null>} [arguments] By position. null: it is large.
  * @property {boolean} [is_released]
  * @property {string} [printed]
  * @property {string} [stack]

@@ -14,7 +14,8 @@ from typing import Any
 import msgspec
 import traitlets
 
-from mpreg_lab.errors import ClusterStoppedError, ConnectionLostError
+from mpreg_lab.errors import ClusterStoppedError, ConnectionLostError, MpregError
+from mpreg_lab.types import StepName
 from mpreg_lab.view.drawing.graph import (
     LIVE_STATES,
     WIDE_PX,
@@ -26,10 +27,11 @@ from mpreg_lab.view.drawing.graph import (
     place_of,
 )
 from mpreg_lab.view.drawing.legend import LOOKS, outdated_results, shown_states
+from mpreg_lab.view.formats.argument_previews import argument_previews
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.style import counted, line, view_css
-from mpreg_lab.view.formats.tracebacks import trace_parts
-from mpreg_lab.view.formats.values import encodable
+from mpreg_lab.view.formats.tracebacks import parts_with_cells
+from mpreg_lab.view.formats.values import Preview, encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
@@ -42,6 +44,7 @@ from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChang
 from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord
+from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import has_surrogates, plain
 
 from . import View, script, source
@@ -89,6 +92,7 @@ class RunView(View):
         workflow: Returns the workflow of the run, which provides the arguments of the steps.
         cancel: Called when Cancel is pressed, on the thread that handles widget messages.
         fetch: Fetches and renders the result of a step. Called on a separate thread, like `rerun`.
+        result: Returns the result of a step that is an argument of another. Called on a separate thread.
         is_small: Returns whether a result is fetched as soon as its step is opened.
         is_released: Returns whether the result of a middle stage was too large to keep.
         compute: Like `fetch`, but computes such a result again.
@@ -142,6 +146,7 @@ class RunView(View):
         workflow: Callable[[], Workflow | None] = lambda: None,
         cancel: Callable[[], object] | None = None,
         fetch: Callable[[str], object] | None = None,
+        result: Callable[[str], object] | None = None,
         is_small: Callable[[StepRecord], bool] = lambda _: True,
         is_released: Callable[[str], bool] | None = None,
         compute: Callable[[str], object] | None = None,
@@ -159,7 +164,7 @@ class RunView(View):
         self._workflow = workflow
         self._step_of_run = step_at
         self._stack = stack
-        self._is_small = is_small
+        self._result, self._is_small = result, is_small
         self._is_released, self._compute = is_released, compute
         self._items = items
         self._refresh = refresh
@@ -402,6 +407,8 @@ class RunView(View):
                 return {"result": msgspec.to_builtins(self._compute(step.name))}
             case "stack" if self._stack is not None:
                 return {"stack": plain(self._stack(self._row_in_run(row)))}
+            case "arguments" | "large_arguments":
+                return {"arguments": msgspec.to_builtins(self._arguments(row, is_asked=what != "arguments"))}
             case "alive":
                 return {}
             case "printed":
@@ -419,8 +426,21 @@ class RunView(View):
                 return {"command": self._debug(step.name)}
             case "trace":
                 failure = step.failure
-                return {"trace": msgspec.to_builtins(trace_parts(plain(failure.traceback) if failure else ""))}
+                trace = Mask().message(plain(failure.traceback)) if failure else ""
+                return {"trace": msgspec.to_builtins(parts_with_cells(trace))}
         return {"error": f"This view cannot answer {line(what, 40)!r}"}
+
+    def _arguments(self, row: int, *, is_asked: bool) -> dict[str, Preview | None]:
+        def result_of(name: StepName) -> object:
+            source = self._whole.steps.get(name)
+            if self._result is None or source is None or not source.status.succeeded:
+                raise MpregError(f"{name!r} has no result")
+            if not (is_asked or self._is_small(source)):
+                raise LookupError(name)
+            return self._result(name)
+
+        step = self._step_at(row)
+        return {} if step is None else argument_previews(step, self._whole, result_of)
 
     # --- helpers ---
 

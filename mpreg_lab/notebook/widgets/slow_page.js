@@ -8,6 +8,7 @@
 const WIDGET_MIME_TYPE = "application/vnd.jupyter.widget-view+json";
 /** Longer than the 100 ms between two polls of JupyterLab, so that its timer fires first. */
 const AFTER_LAST_POLL_MS = 200;
+const LOOK_AGAIN_MS = 1000;
 
 /**
  * Each widget calls this when its script has loaded.
@@ -89,16 +90,23 @@ function reconnect(widget) {
  *
  * After a reload, an output polls for its model for 2 s (`get_model` of jupyterlab_widgets 3.0.17). If the models are
  * restored during the last interval, which is long on a busy page, it reports "model not found" and never tries again.
+ * A long notebook keeps distant cells out of the document, so the error can appear there at any later time.
  *
  * @param {any} widget
  */
 function renderIfMissed(widget) {
+  if (!widget.comm_live || widget.widget_manager.isDisposed || Object.keys(widget.views ?? {}).length > 0) return;
+  // Only JupyterLab and Notebook 7 give access to the outputs.
+  const cells = widget.widget_manager.context?.model?.cells;
+  if (!cells) return;
   // Setting an output marks the notebook as changed, so do nothing unless one has failed.
   const rendered = [...document.querySelectorAll(".jp-OutputArea-output.jupyter-widgets")];
   const hasFailure = rendered.some((node) => node.textContent?.endsWith("model not found"));
-  if (!hasFailure || Object.keys(widget.views ?? {}).length > 0) return;
-  // Only JupyterLab and Notebook 7 give access to the outputs.
-  for (const { outputs } of widget.widget_manager.context?.model?.cells ?? []) {
+  if (!hasFailure) {
+    setTimeout(renderIfMissed, LOOK_AGAIN_MS, widget);
+    return;
+  }
+  for (const { outputs } of cells) {
     for (let index = 0; index < (outputs?.length ?? 0); index += 1) renderAgain(widget, outputs, index);
   }
 }

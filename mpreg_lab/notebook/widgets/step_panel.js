@@ -44,6 +44,7 @@ export class StepPanel {
     this.answers = new Map();
     this.answerCount = 0;
     this.askedAbout = "";
+    this.askedForArguments = "";
     /** @type {Set<number>} */
     this.askedForResults = new Set();
     this.title = element("b", { class: "mpreg-panel-title" });
@@ -128,9 +129,18 @@ export class StepPanel {
     /** @param {Question} question */
     const asked = (question) => [this.answerTo(question, step)?.version, isDisconnected];
 
-    // What the step has produced comes first.
+    // What the step has received and produced comes first.
     /** @type {Section[]} */
     const sections = [];
+    const written = detail.arguments ?? index.plans[step].arguments;
+    if (written.length) {
+      this.askForArguments(step);
+      sections.push({
+        name: "arguments",
+        facts: [step, written, asked("arguments"), asked("large_arguments")],
+        create: () => this.createArguments(step, written),
+      });
+    }
     if (failure) {
       sections.push({
         name: "trace",
@@ -141,8 +151,6 @@ export class StepPanel {
     if (actions.includes("stack") && state.steps.status[step] === "running") {
       sections.push({ name: "stack", facts: asked("stack"), create: () => this.createStack(step) });
     }
-    const { cache, changes = "" } = detail;
-    if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (SUCCEEDED.has(state.steps.status[step]) && !detail.lacks_result) {
       const mayBeReleased = detail.may_be_released && !result && actions.includes("compute");
       if (mayBeReleased) this.askWhetherReleased(step);
@@ -154,6 +162,8 @@ export class StepPanel {
         create: () => this.createResult(step, result ?? null),
       });
     }
+    const { cache, changes = "" } = detail;
+    if (cache) sections.push({ name: "cache", facts: [cache, changes], create: () => createCache(cache, changes) });
     if (printed) {
       sections.push({
         name: "printed",
@@ -185,8 +195,6 @@ export class StepPanel {
     if (attempts) {
       sections.push({ name: "attempts", facts: attempts, create: () => this.createAttempts(attempts) });
     }
-    const written = detail.arguments ?? index.plans[step].arguments;
-    if (written.length) sections.push({ name: "arguments", facts: step, create: () => this.createArguments(written) });
     if (times.length) {
       sections.push({ name: "times", facts: row, create: () => createSection("Times", "", createTimes(times)) });
     }
@@ -270,17 +278,26 @@ export class StepPanel {
     return createSection("Attempts", "", element("div", { class: "mpreg-wide" }, table));
   }
 
-  /** @param {Argument[]} given */
-  createArguments(given) {
+  /**
+   * @param {number} index
+   * @param {Argument[]} given
+   */
+  createArguments(index, given) {
+    const large = this.answerTo("large_arguments", index);
+    const previews = large?.arguments ?? this.answerTo("arguments", index)?.arguments ?? {};
     /** @param {Piece} piece */
     const createPiece = ({ text, step }) =>
       typeof step === "number" ? this.run.createStepLink(step, text) : element("span", {}, text);
-    const rows = given.flatMap(({ name, pieces }) => [
-      element("dt", {}, name),
+    const rows = given.flatMap(({ name, pieces }, position) => [
+      element("dt", { title: name }, name),
       element("dd", {}, ...pieces.map(createPiece)),
+      previews[position] ? element("dd", { class: "mpreg-argument-value" }, ...createPreview(previews[position])) : null,
     ]);
+    const hasLarge = Object.values(previews).includes(null);
+    const button = hasLarge ? this.createAskButton("large_arguments", index, "Show large arguments") : null;
     const copied = given.map(({ name, pieces }) => `${name}: ${pieces.map((piece) => piece.text).join("")}`).join("\n");
-    return createSection("Arguments", copied, element("dl", { class: "mpreg-facts mpreg-arguments" }, ...rows));
+    const list = element("dl", { class: "mpreg-facts mpreg-arguments" }, ...rows);
+    return createSection("Arguments", copied, list, button, createNote(large));
   }
 
   /**
@@ -468,7 +485,26 @@ export class StepPanel {
     queueMicrotask(() => this.run.request({ kind: "ask", what: "small_result", step }, keep));
   }
 
+  /**
+   * Asks for the values of the arguments, and again when a step that provides one has ended.
+   *
+   * @param {number} step
+   */
+  askForArguments(step) {
+    const { index, isDisconnected, state } = this.run;
+    const provided = index.plans[step].needs.filter((need) => SUCCEEDED.has(state.steps.status[need]));
+    const facts = JSON.stringify([step, state.steps.status[step] === "waiting", provided.length]);
+    if (this.askedForArguments === facts || isDisconnected) return;
+    this.askedForArguments = facts;
+    /** @param {Answer} answer */
+    const keep = (answer) => {
+      if (Object.keys(answer.arguments ?? {}).length) this.keepAnswer("arguments", step, answer);
+    };
+    queueMicrotask(() => this.run.request({ kind: "ask", what: "arguments", step }, keep));
+  }
+
   forgetAnswers() {
+    this.askedForArguments = "";
     this.askedForResults.clear();
     this.askedAbout = "";
     this.answers.clear();

@@ -75,6 +75,8 @@ export class ViewInput {
     if (target.matches("input, select, textarea")) return !/^(Escape|F\d+|Control|Shift|Alt|Meta)$/.test(key);
     if (target.matches("button, summary, a") && (key === "Enter" || key === " ")) return true;
     if (!SCROLL_KEY.test(key)) return false;
+    // A click on a box moves the focus into its panel. The user is still in the view, whether or not that scrolls.
+    if (target.closest(".mpreg-panel")) return true;
     for (let each = /** @type {Element | null} */ (target); each && each !== this.root; each = each.parentElement) {
       const overflows = each.scrollHeight > each.clientHeight || each.scrollWidth > each.clientWidth;
       if (overflows && /auto|scroll/.test(getComputedStyle(each).overflow)) return true;

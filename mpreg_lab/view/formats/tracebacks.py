@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from itertools import groupby
 
@@ -67,7 +68,43 @@ def own_frame(traceback: str) -> Frame | None:
     frames = [frame for frame in _FRAME.finditer(traceback) if library_of(frame[1]) is None]
     if not frames or "\n  | " in traceback:
         return None
-    file, number, function, code = frames[-1].groups()
+    return _frame(frames[-1])
+
+
+def cell_number(frame: Frame) -> int | None:
+    """Return the number of the latest cell that has the line of a frame. Nodes do not know these numbers."""
+    ipython = sys.modules.get("IPython")
+    history = getattr(ipython and ipython.get_ipython(), "history_manager", None)
+    if history is None or frame.file != "notebook cell" or not frame.code:
+        return None
+    for number, text in reversed([*enumerate(history.input_hist_raw)]):
+        if frame.code not in text:
+            continue
+        # IPython removes empty lines at the beginning of a cell.
+        if [line.strip() for line in text.lstrip("\n").split("\n")[frame.number - 1 : frame.number]] == [frame.code]:
+            return int(number)
+    return None
+
+
+def in_its_cell(frame: Frame) -> Frame:
+    """Return a frame whose file is the name of its cell, such as `Cell In[3]`, if it has one."""
+    number = cell_number(frame)
+    return msgspec.structs.replace(frame, file=f"Cell In[{number}]") if number else frame
+
+
+def parts_with_cells(traceback: str) -> tuple[TracePart, ...]:
+    """Like `trace_parts`, with the names of cells."""
+
+    def named(found: re.Match[str]) -> str:
+        frame = _frame(found)
+        file = in_its_cell(frame).file
+        return found[0] if file == frame.file else found[0].replace(f'File "{frame.file}"', file, 1)
+
+    return tuple(TracePart(_FRAME.sub(named, part.text), part.library) for part in trace_parts(traceback))
+
+
+def _frame(found: re.Match[str]) -> Frame:
+    file, number, function, code = found.groups()
     return Frame(file, int(number), function, code.partition("\n")[0].strip())
 
 

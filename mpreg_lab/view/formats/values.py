@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import inspect
 import re
 import reprlib
 import sys
@@ -19,7 +20,7 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.keywords import written_kwargs
-from mpreg_lab.workflow.steps.masking import Mask, are_word_counts, may_name_secret
+from mpreg_lab.workflow.steps.masking import MOST_SETTINGS, Mask, are_word_counts, may_name_secret
 from mpreg_lab.workflow.steps.text import plain, whole
 
 from .spreads import float_text
@@ -237,9 +238,14 @@ def _shows_result(value: Any) -> bool:
 
 def _written_args(step: Step) -> tuple[Any, ...]:
     """Leave out secrets, and a function that is sent with the step, such as a lambda or the code of a line."""
+    return masked_args(_function_of(step), step.args[1:] if step.function == SENT_FUNCTION else step.args)
+
+
+def _function_of(step: Step) -> object:
+    """Return the function of a step. None if the program has none of that name."""
     if step.function == SENT_FUNCTION and step.args:
-        return masked_args(step.args[0], step.args[1:])
-    return masked_args(getattr(sys.modules.get("__main__"), "__dict__", {}).get(step.function), step.args)
+        return step.args[0]
+    return getattr(sys.modules.get("__main__"), "__dict__", {}).get(step.function)
 
 
 def masked_args(function: object, args: tuple[Any, ...]) -> tuple[Any, ...]:
@@ -510,7 +516,7 @@ def data_uri(data: str | bytes, kind: str = "image/svg+xml") -> str:
     return f"data:{kind};base64,{base64.b64encode(raw).decode()}"
 
 
-_MOST = 12
+MOST_ARGUMENTS = 12
 _FIRST = 0xF0000
 """A reference is replaced by one private-use character until the text has been truncated."""
 
@@ -523,7 +529,7 @@ class Piece(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Argument(msgspec.Struct, frozen=True):
-    """An argument of a step. `name` is the keyword, or the position from 1."""
+    """An argument of a step. `name` is that of its parameter, or else its position from 1."""
 
     name: str
     pieces: tuple[Piece, ...]
@@ -539,16 +545,41 @@ def arguments(
     Args:
         record: The record of the step's run, which has the titles of the steps of stages.
     """
-    named = [(str(i), value) for i, value in enumerate(_written_args(step), 1)] + list(written_kwargs(step.kwargs))
+    named = named_arguments(step)
     mask = Mask()
     # Items stay. In a cell, `masked_step` has replaced the other arguments of a fan-out.
-    items = 0 if not step.name.endswith("]") else 1 if record is None or record.cell is None else _MOST
+    items = 0 if not step.name.endswith("]") else 1 if record is None or record.cell is None else MOST_ARGUMENTS
     shown = tuple(
         Argument(line(name, 40), _pieces((mask if at < items else mask.argument)(value, name), index, limit, record))
-        for at, (name, value) in enumerate(named[:_MOST])
+        for at, (name, value) in enumerate(named[:MOST_ARGUMENTS])
     )
-    more = len(named) - _MOST
+    more = len(named) - MOST_ARGUMENTS
     return (*shown, Argument("…", (Piece(f"and {more} more"),))) if more > 0 else shown
+
+
+def named_arguments(step: Step) -> list[tuple[str, Any]]:
+    """Return the arguments of a step with the names of their parameters. An unknown name is the position from 1."""
+    args = _written_args(step)
+    return [*zip(_parameter_names(_function_of(step), len(args)), args, strict=True), *written_kwargs(step.kwargs)]
+
+
+def _parameter_names(function: Any, count: int) -> list[str]:
+    try:
+        parameters = list(inspect.signature(function).parameters.values())
+    except Exception:  # noqa: BLE001  # It is unknown, has no signature, or computes that with code of the user.
+        parameters = []
+    names = [each.name for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD][:count]
+    rest = next((each.name for each in parameters if each.kind is each.VAR_POSITIONAL), None)
+    return names + [f"{rest}[{at - len(names)}]" if rest else str(at + 1) for at in range(len(names), count)]
+
+
+def may_have_text(value: Any) -> bool:
+    """Whether a view of a value may show a text. Of tables and arrays, it shows the size."""
+    if type(value) in (list, tuple, set, frozenset, dict):
+        parts = islice(value.values() if type(value) is dict else value, MOST_SETTINGS)
+        return any(type(part) in (list, dict) or may_have_text(part) for part in parts)
+    is_plain = value is None or isinstance(value, Number | range | Ref | type | FunctionType)
+    return isinstance(value, str) or not (is_plain or hasattr(type(value), "shape"))
 
 
 def _text_of(ref: Ref, record: RunRecord | None) -> str:

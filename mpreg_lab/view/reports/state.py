@@ -37,7 +37,7 @@ from mpreg_lab.view.drawing.legend import outdated_results
 from mpreg_lab.view.drawing.loop_rows import TableState
 from mpreg_lab.view.drawing.sweeps import SweepChart
 from mpreg_lab.view.formats.style import clip, counted, duration, line, listed
-from mpreg_lab.view.formats.tracebacks import TracePart, own_frame, trace_parts
+from mpreg_lab.view.formats.tracebacks import TracePart, in_its_cell, own_frame, parts_with_cells
 from mpreg_lab.view.formats.values import PICTURES, Argument, Preview, arguments, call_text, is_picture, result_preview
 from mpreg_lab.view.summaries.call_times import Call, CallRange, slowest_calls
 from mpreg_lab.view.summaries.cell_lines import code_of, masked_step, unlisted_items, visible_results
@@ -592,7 +592,8 @@ def _step_detail(record: RunRecord, step: StepRecord, results: Mapping[str, obje
         trace = Mask().message(plain(step.failure.traceback))
         kept = trace if len(trace) <= limit else "…" + trace[-limit:]
         message = clip(Mask().message(plain(step.failure.message)), limit)
-        failure = FailureDetail(line(step.failure.type_name), message, trace_parts(kept), str(own_frame(trace) or ""))
+        origin = str(in_its_cell(frame)) if (frame := own_frame(trace)) else ""
+        failure = FailureDetail(line(step.failure.type_name), message, parts_with_cells(kept), origin)
     return StepDetail(
         failure=failure,
         because=None if step.because is None else line(code_of(record, step.because)),

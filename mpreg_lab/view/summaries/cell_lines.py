@@ -5,16 +5,14 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence, Set
-from itertools import islice
-from numbers import Number
 from types import FunctionType
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from mpreg_lab.types import FunctionName, StepName
 from mpreg_lab.view.formats.cells import Cell
-from mpreg_lab.view.formats.values import is_picture, is_rich
+from mpreg_lab.view.formats.values import is_picture, is_rich, may_have_text
 from mpreg_lab.workflow.cell_lines import CellLines
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
 from mpreg_lab.workflow.record import MEASURED_S, RunRecord, StepRecord, StepStatus, StepTable
@@ -23,7 +21,6 @@ from mpreg_lab.workflow.steps.keywords import written_kwargs
 from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.output_codec import has_pictures, has_warning
-from mpreg_lab.workflow.steps.variable_texts import MOST_SETTINGS
 from mpreg_lab.workflow.warning_places import with_warnings_at
 
 from .iterations import IterationsRecord
@@ -280,11 +277,16 @@ def masked_step(record: RunRecord, step: Step) -> Step:
     mask, group = Mask(), record.group(name)
     items = {} if group is None else group.parameters
 
+    def is_helper(other: str) -> bool:
+        return record.cell is not None and record.cell.is_helper(other)
+
     def shown(value: object, code: str | None) -> object:
         if code is None:
             return value
+        if isinstance(value, Ref) and value.run is None and is_helper(value.step):
+            return _Code(code)  # Users have not written that step, and the graph omits it.
         is_item = _FIRST_NAME.match(code)[0] in items  # type: ignore[index]  # It matches any text.
-        return mask(value, code) if is_item or not _may_have_text(value) else _Code(code)
+        return mask(value, code) if is_item or not may_have_text(value) else _Code(code)
 
     first = -1 if step.function == SENT_FUNCTION else 0
     codes = found.arguments
@@ -305,15 +307,6 @@ class _Code:
 
     def __repr__(self) -> str:
         return self._text
-
-
-def _may_have_text(value: Any) -> bool:
-    """Whether a view of a value may show a text. Of tables and arrays, it shows the size."""
-    if type(value) in (list, tuple, set, frozenset, dict):
-        parts = islice(value.values() if type(value) is dict else value, MOST_SETTINGS)
-        return any(type(part) in (list, dict) or _may_have_text(part) for part in parts)
-    is_plain = value is None or isinstance(value, Number | range | Ref | type | FunctionType)
-    return isinstance(value, str) or not (is_plain or hasattr(type(value), "shape"))
 
 
 def visible_results(record: RunRecord, results: Mapping[str, object], *, has_output: bool) -> Mapping[str, object]:
