@@ -10,6 +10,7 @@ part_crossings() {
 # The tests with the mark "weekly", and more random inputs for hypothesis. With PyTorch, the oracle also draws tensors.
 part_weekly() {
   from_debian chromium fonts-dejavu-core
+  from_conda_forge firefox firefox geckodriver
   make install
   local libraries=$PWD/build/long/site-packages
   if [[ constraints.txt -nt build/long/installed ]]; then
@@ -18,7 +19,8 @@ part_weekly() {
       uvloop cython setuptools import-ipynb transformers==5.27.1 sentence-transformers==6.4.0
     touch build/long/installed
   fi
-  PYTHONPATH=$libraries .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
+  PATH=$PATH:$PWD/build/firefox/bin PYTHONPATH=$libraries \
+    .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
 }
 
 # The first tier, as far as it needs only the extra "test".

@@ -30,3 +30,10 @@ def test_a_run_is_shown_inspected_and_cancelled_while_its_cell_is_blocked(notebo
     assert notebook_7.run_cell(3)
     expect(notebook_7.output(3).locator(".mpreg-cluster .mpreg-headline")).to_have_text("2 nodes: 2 up")
     notebook_7.screenshot("seven_all")
+
+    notebook_7.save()
+    notebook_7.page.reload()
+    expect(view.locator(".mpreg-headline")).to_contain_text("1 done, 1 cancelled", timeout=notebook_7.wait_ms)
+    cluster = notebook_7.output(3).locator(".mpreg-cluster")
+    cluster.get_by_role("button", name="entry node").click()
+    expect(cluster.locator(".mpreg-entry-note")).to_be_visible()

@@ -22,7 +22,7 @@ import { ViewInput } from "./view_input.js";
 
 /** @import { Model } from "./notebook_page.js" */
 /** @import { StepStates } from "./steps.js" */
-/** @import { Alert, Picture, Rendered, ResultsPage, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
+/** @import { Alert, Picture, Preview, Rendered, ResultsPage, RunDetail, RunState, TracePart } from "./run_messages.d.ts" */
 
 /** @typedef {{ json?: string }} Encoded */
 
@@ -53,7 +53,7 @@ import { ViewInput } from "./view_input.js";
  * @property {string} [error]
  * @property {ResultsPage} [page]
  * @property {Rendered} [result]
- * @property {Record<string, import("./run_messages.d.ts").Preview | null>} [arguments] By position. null: it is large.
+ * @property {Record<string, Preview | null>} [arguments] By position. null: it is large.
  * @property {boolean} [is_released]
  * @property {string} [printed]
  * @property {string} [stack]

@@ -31,7 +31,7 @@ from mpreg_lab.view.formats.argument_previews import argument_previews
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.style import counted, line, view_css
 from mpreg_lab.view.formats.tracebacks import parts_with_cells
-from mpreg_lab.view.formats.values import Preview, encodable
+from mpreg_lab.view.formats.values import Preview, Rendered, encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
 from mpreg_lab.view.reports.state import Estimate, Wanted
@@ -42,6 +42,7 @@ from mpreg_lab.view.summaries.long_cells import is_long_cell
 from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.view.summaries.step_states import MOST_LISTED, Squares, StepChanges, step_columns
 from mpreg_lab.view.summaries.stretches import value_counts
+from mpreg_lab.view.summaries.written_arguments import written_arguments
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord
 from mpreg_lab.workflow.steps.masking import Mask
@@ -439,8 +440,21 @@ class RunView(View):
                 raise LookupError(name)
             return self._result(name)
 
+        if isinstance(self._record, ObservedRecord):
+            return self._results_of_lines(self._record, row)
         step = self._step_at(row)
         return {} if step is None else argument_previews(step, self._whole, result_of)
+
+    def _results_of_lines(self, record: ObservedRecord, row: int) -> dict[str, Preview | None]:
+        """Return previews of the arguments that earlier lines have assigned, unless they have changed since."""
+        found: dict[str, Preview | None] = {}
+        for position, argument in enumerate(written_arguments(record, row)):
+            source = argument.pieces[0].step
+            if self._fetch is not None and source is not None and record.table.status[source].succeeded:
+                shown = self._fetch(record.table.names[source])
+                if isinstance(shown, Rendered) and not shown.note and shown.preview.type_name != "str":
+                    found[str(position)] = shown.preview
+        return found
 
     # --- helpers ---
 

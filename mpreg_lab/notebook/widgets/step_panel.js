@@ -493,7 +493,7 @@ export class StepPanel {
   askForArguments(step) {
     const { index, isDisconnected, state } = this.run;
     const provided = index.plans[step].needs.filter((need) => SUCCEEDED.has(state.steps.status[need]));
-    const facts = JSON.stringify([step, state.steps.status[step] === "waiting", provided.length]);
+    const facts = JSON.stringify([step, state.steps.status[step], provided.length]);
     if (this.askedForArguments === facts || isDisconnected) return;
     this.askedForArguments = facts;
     /** @param {Answer} answer */

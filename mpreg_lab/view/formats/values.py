@@ -560,10 +560,11 @@ def arguments(
 def named_arguments(step: Step) -> list[tuple[str, Any]]:
     """Return the arguments of a step with the names of their parameters. An unknown name is the position from 1."""
     args = _written_args(step)
-    return [*zip(_parameter_names(_function_of(step), len(args)), args, strict=True), *written_kwargs(step.kwargs)]
+    return [*zip(parameter_names(_function_of(step), len(args)), args, strict=True), *written_kwargs(step.kwargs)]
 
 
-def _parameter_names(function: Any, count: int) -> list[str]:
+def parameter_names(function: Any, count: int) -> list[str]:
+    """Return the names under which a function receives so many positional arguments."""
     try:
         parameters = list(inspect.signature(function).parameters.values())
     except Exception:  # noqa: BLE001  # It is unknown, has no signature, or computes that with code of the user.

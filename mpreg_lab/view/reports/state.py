@@ -58,6 +58,7 @@ from mpreg_lab.view.summaries.tables import (
     results_of_steps,
     usage_texts,
 )
+from mpreg_lab.view.summaries.written_arguments import written_arguments
 from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import Step
 from mpreg_lab.workflow.record import (
@@ -484,6 +485,8 @@ def detail(
             steps[row] = msgspec.structs.replace(
                 steps[row] or StepDetail(), arguments=arguments(step, position, record=record)
             )
+        elif isinstance(record, ObservedRecord) and (written := written_arguments(record, row)):
+            steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=written)
     # The graph shows the path of a run that has ended without being asked, unless it is a single step.
     has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and has_dependencies(table))
     path = critical_rows(record) if has_path else []
