@@ -18,8 +18,19 @@ from tests.browser.lab import ROOT
 from tests.support.waiting import until
 
 ENTER = "\ue007"
-_PATIENCE_S = 90
+_PATIENCE_S = 60
 _OFFLINE = {"network.proxy.type": 0, "network.captive-portal-service.enabled": False, "app.update.enabled": False}
+_CLICK = "pointerDown", "pointerUp"
+_MIDDLE = """async (element) => {
+  if (!element) return null;
+  const box = () => element.getBoundingClientRect();
+  element.scrollIntoView({ block: "center" });
+  const before = JSON.stringify(box());
+  await new Promise((resolve) => requestAnimationFrame(() => requestAnimationFrame(resolve)));
+  const middle = [box().x + box().width / 2, box().y + box().height / 2].map(Math.round);
+  return before === JSON.stringify(box()) && element.contains(document.elementFromPoint(...middle)) ? middle : null;
+}"""
+"""Returns the middle of an element if it is at rest and can be clicked."""
 _direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
 
@@ -45,10 +56,9 @@ class Firefox:
         self.wait_for(f"{elements}.some((each) => each.textContent.includes({json.dumps(text)}))")
 
     def click(self, selector: str) -> None:
-        element = f"document.querySelector({json.dumps(selector)})"
-        (reference,) = self.wait_for(element).values()
-        self.evaluate(f"{element}.scrollIntoView({{block: 'center'}})")
-        self._post(f"element/{reference}/click")
+        x, y = self.wait_for(f"({_MIDDLE})(document.querySelector({json.dumps(selector)}))")
+        moves = [{"type": "pointerMove", "x": x, "y": y}, *({"type": kind, "button": 0} for kind in _CLICK)]
+        self._post("actions", actions=[{"type": "pointer", "id": "mouse", "actions": moves}])
 
     def press(self, key: str) -> None:
         strokes = [{"type": kind, "value": key} for kind in ("keyDown", "keyUp")]

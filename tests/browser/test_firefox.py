@@ -27,6 +27,7 @@ def test_a_run_is_inspected_found_on_its_node_and_cancelled_after_a_reload(lab_s
         assert page.evaluate("jupyterapp.commands.execute('notebook:run-all-cells')")
         page.expect(".mpreg-run .mpreg-headline", "1 running")
 
+        page.click(".mpreg-run [role=tab]")
         page.click(".mpreg-run .mpreg-node[aria-label^=model]")
         page.expect(".mpreg-arguments dt", "samples")
         page.expect(".mpreg-argument-value", "[0, 1, 2, 3, 4]")

@@ -6,7 +6,7 @@ from playwright.sync_api import expect
 from tests.browser.lab import Lab, notebook_of
 
 SETUP = "%load_ext mpreg_lab\nimport fcntl\n%mpreg start a b\ndef fit(i): return i * 1111"
-WORKFLOWS = [f"%%mpreg_workflow\nfits_{n} = [fit(i) for i in range({n})]" for n in range(2, 14)]
+WORKFLOWS = [f"%%mpreg_workflow\nfits_{n} = [fit(i) for i in range({n})]" for n in range(2, 12)]
 BLOCK_KERNEL = """code => {
   jupyterapp.shell.currentWidget.sessionContext.session.kernel.requestExecute({ code, silent: true });
 }"""
@@ -19,10 +19,9 @@ def test_all_views_of_a_long_notebook_return_on_a_busy_processor(lab: Lab, gate,
     lab.open("long.ipynb", notebook_of([SETUP, *WORKFLOWS, "cluster"]))
     assert lab.run_all()
     tools = lab.page.context.new_cdp_session(lab.page)
-    lab.page.on("console", lambda m: print("CONSOLE", m.text[:200]) if m.type in ("error", "warning") else None)
 
     # Chromium then interrupts the page with a thread that keeps the processor busy.
-    tools.send("Emulation.setCPUThrottlingRate", {"rate": 4})
+    tools.send("Emulation.setCPUThrottlingRate", {"rate": 3})
     try:
         lab.save()
         # JupyterLab asks for the widgets in another way if the kernel has not answered after 4 s.

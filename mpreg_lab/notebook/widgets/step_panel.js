@@ -291,7 +291,9 @@ export class StepPanel {
     const rows = given.flatMap(({ name, pieces }, position) => [
       element("dt", { title: name }, name),
       element("dd", {}, ...pieces.map(createPiece)),
-      previews[position] ? element("dd", { class: "mpreg-argument-value" }, ...createPreview(previews[position])) : null,
+      previews[position]
+        ? element("dd", { class: "mpreg-argument-value" }, ...createPreview(previews[position]))
+        : null,
     ]);
     const hasLarge = Object.values(previews).includes(null);
     const button = hasLarge ? this.createAskButton("large_arguments", index, "Show large arguments") : null;

@@ -20,8 +20,9 @@ from mpreg_lab.types import StepName
 from mpreg_lab.workflow.model import SENT_FUNCTION, Ref, Step
 from mpreg_lab.workflow.record import RunRecord
 from mpreg_lab.workflow.steps.keywords import written_kwargs
-from mpreg_lab.workflow.steps.masking import MOST_SETTINGS, Mask, are_word_counts, may_name_secret
+from mpreg_lab.workflow.steps.masking import Mask, are_word_counts, may_name_secret
 from mpreg_lab.workflow.steps.text import plain, whole
+from mpreg_lab.workflow.steps.variable_texts import MOST_SETTINGS
 
 from .spreads import float_text
 from .style import clip, counted, line
