@@ -161,7 +161,7 @@ class CellInOrder:
         reused = [plan.warning] if plan is not None and plan.warning else []
         record.add_notices(as_notices(NoticeKind.OUTDATED, [*self.outdated, *reused]))
         record.add_notices(ending.notices)
-        self._view.note_end(record)
+        self._view.note_end(record, () if plan is None else plan.newer)
         if ending.failure is not None or plan is not None:
             _last_failure[:] = filter(None, [ending.failure])
         earlier = None if plan is None else plan.ended

@@ -225,6 +225,15 @@ def has_cell_names(variables: Mapping[str, object]) -> bool:
     return _VARIABLE in variables
 
 
+def changed_since(variables: Mapping[str, Any], names: Iterable[str], turn: int) -> set[str]:
+    """Return those of some variables that a cell after this turn has assigned or visibly changed."""
+    if not has_cell_names(variables):
+        return set()
+    lineage: Lineage = variables[_VARIABLE].lineage
+    lineage.read_log()
+    return {name for name in names if (owner := lineage.owner_of(name)) is not None and owner.request.turn > turn}
+
+
 class CellNames:
     """The names of the workflow cells in one notebook."""
 

@@ -1,11 +1,12 @@
 """The run of a cell that the notebook has run in order, and its tab Results.
 
-Both keep only the names of variables, and read the values from the notebook when the user asks for them.
+Both keep only the names of variables, and read the values from the notebook when the user asks for them. The tab shows
+no value that a later cell has assigned or changed.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from typing import TYPE_CHECKING, Any
 
 from msgspec.structs import replace
@@ -13,7 +14,9 @@ from msgspec.structs import replace
 from mpreg_lab.client.runs.saved_run import DRAWING, SavedRun
 from mpreg_lab.errors import DebugError, SavedRunError
 from mpreg_lab.libraries import catalog
-from mpreg_lab.notebook.kernel import job
+from mpreg_lab.notebook.kernel import current_cell, job
+from mpreg_lab.notebook.lineage.cell_log import is_brief_scalar
+from mpreg_lab.notebook.lineage.cell_names import changed_since
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of
 from mpreg_lab.view.formats.exports import Export, Target
@@ -42,6 +45,7 @@ if TYPE_CHECKING:
 _MOST_VARIABLES = 100
 _PAGE_ROWS = 10
 _FAN_OUT = "fan-out"
+_GONE = "A later cell has assigned or changed {}, so the value of this cell is gone. Run it again to see that."
 _MISSING: Any = object()
 
 
@@ -51,10 +55,35 @@ class CellVariables:
     def __init__(self, namespace: Mapping[str, Any]) -> None:
         self._namespace = namespace
         self._addresses: dict[str, int] = {}
+        self._scalars: dict[str, object] = {}
+        """Small constants cost nothing to keep."""
+        self._turn = 0
 
-    def note_end(self, record: ObservedRecord) -> None:
-        """Note which objects the cell has left, to tell them from those of later cells."""
-        self._addresses = {name: id(self._namespace.get(name)) for name in record.writers}
+    def note_end(self, record: ObservedRecord, newer: Collection[str] = ()) -> None:
+        """Note which objects the cell has left, to tell them from those of later cells.
+
+        Args:
+            newer: The variables that a rerun has left to later cells.
+        """
+        left = {name: value for name, value in self.values(record).items() if name not in newer}
+        kept = {name: value for name, value in self._scalars.items() if name in newer}
+        self._scalars = kept | {name: value for name, value in left.items() if is_brief_scalar(value)}
+        self._addresses = {name: id(left.get(name, _MISSING)) for name in self.values(record)}
+        self._turn = current_cell.request.turn
+
+    def _replaced(self, record: ObservedRecord) -> set[str]:
+        """Return the variables that later cells have assigned, changed or deleted."""
+        if record.status is RunStatus.RUNNING:
+            return set()
+        addresses = self._addresses
+        # A new object can have the address of an old one.
+        found = changed_since(self._namespace, addresses, self._turn)
+        return found | {name for name, address in addresses.items() if id(self._namespace.get(name)) != address}
+
+    def _own_values(self, record: ObservedRecord) -> dict[str, Any]:
+        replaced = self._replaced(record)
+        values = {name: value for name, value in self.values(record).items() if name not in replaced}
+        return values | {name: value for name, value in self._scalars.items() if name in replaced}
 
     def values(self, record: ObservedRecord) -> dict[str, Any]:
         """Return the present values of the variables whose statements have run."""
@@ -93,7 +122,7 @@ class CellVariables:
         return SavedVariables(variables, omitted, {name: chart for name, chart in charts.items() if chart is not None})
 
     def _listed(self, record: ObservedRecord, *, shows_numbers: bool) -> tuple[list[Variable], int]:
-        values = self.values(record)
+        values, replaced = self._own_values(record), self._replaced(record)
         variables = []
         for name, row in record.writers.items():
             status = record.table.status[row]
@@ -101,6 +130,8 @@ class CellVariables:
                 heading = _heading(values[name])
                 size = heading.size if shows_numbers or not heading.is_scalar else ""
                 variables.append(Variable(name, line(name), status, heading.type_name, size, row))
+            elif name in replaced:
+                variables.append(Variable(name, line(name), StepStatus.SKIPPED, "replaced", "", row))
             elif not status.succeeded:
                 variables.append(Variable(name, line(name), status, step=row))
         for name, iterations in _sweeps(record).items():
@@ -112,8 +143,10 @@ class CellVariables:
 
     def _page_of_value(self, record: ObservedRecord, query: ResultsQuery) -> ResultsPage:
         name = query.key
-        value = self.values(record).get(name, _MISSING)
+        value = self._own_values(record).get(name, _MISSING)
         is_running = record.status is RunStatus.RUNNING
+        if value is _MISSING and name in self._replaced(record):
+            return ResultsPage([], name, note=_GONE.format(name))
         if value is _MISSING:
             return ResultsPage([], name, note="It has no value yet." if is_running else "The cell has not assigned it.")
         version = f"{name} {id(value)} {record.writers[name]} {record.status} {query.first_row} {query.table.text}"
@@ -129,20 +162,22 @@ class CellVariables:
         return ResultsPage([], name, value=replace(found, note=self._note(record, name) or found.note), version=version)
 
     def _note(self, record: ObservedRecord, name: str) -> str:
-        if name in self._addresses and self._addresses[name] != id(self._namespace.get(name)):
-            return f"This is the present value. A later cell has assigned {name} again."
+        if name in self._replaced(record):
+            return f"A later cell has assigned {name} again." if name in self._scalars else _GONE.format(name)
         if not record.table.status[record.writers[name]].succeeded:
             return "Its line has not succeeded, so this value may be incomplete, or an earlier one."
         return ""
 
     def _value(self, record: ObservedRecord, key: str) -> object:
-        values = self.values(record) | results_of_steps(record, record.small_results())
+        values = self._own_values(record) | results_of_steps(record, record.small_results())
         if key in values:
             return values[key]
         step = record.steps.get(StepName(key))
         names = [name for name in record.variables_of(step._key) if name in values] if step else []
         if not names and record.status is RunStatus.RUNNING:
             raise SavedRunError(f"the notebook has the value of {code_of(record, key)} when its line has had its turn")
+        if not names and (gone := self._replaced(record) & {key, *(record.variables_of(step._key) if step else ())}):
+            raise SavedRunError(_GONE.format(min(gone)))
         if not names:
             raise SavedRunError(f"the notebook has no variable with the value of {code_of(record, key)}")
         return values[names[0]] if len(names) == 1 else {name: values[name] for name in names}

@@ -11,7 +11,7 @@ import time
 import pytest
 
 from mpreg_lab import Run
-from mpreg_lab.errors import DebugError
+from mpreg_lab.errors import DebugError, SavedRunError
 from mpreg_lab.notebook.parallel import observer
 from mpreg_lab.parallel_loops.runtime.reporting import logbook
 from mpreg_lab.view.drawing.charts import critical_rows
@@ -285,7 +285,22 @@ def test_results_has_the_variables_and_says_if_one_was_assigned_again(notebook):
     ]
     assert not page().value.note
     notebook.run("rows = [3]")
-    assert "later cell" in page().value.note
+    assert (page().value, page().variables[0].type_name) == (None, "replaced")
+    assert "later cell" in page().note
+
+
+@pytest.mark.parametrize("later", ["rows = [7]", "rows.append(7)", "del rows", "%%mpreg_workflow\nrows = rows * 7"])
+def test_an_older_view_shows_no_value_of_a_later_cell(notebook, later):
+    run = observed(notebook, "rows = [1, 2]\nsize = len(rows)\nother = [3]")
+
+    notebook.run(later)
+    notebook.run("size = 7\nlen(other)")
+
+    listed = run._variables.page(run.record, ResultsQuery("size")).variables
+    assert {each.name: each.type_name for each in listed} == {"rows": "replaced", "size": "int", "other": "list"}
+    assert run._variables._value(run.record, "size") == 2
+    with pytest.raises(SavedRunError, match="later cell"):
+        run._variables.result(run.record, "rows")
 
 
 def test_the_run_has_its_tables_figures_and_exports(notebook):
