@@ -260,10 +260,9 @@ def test_the_token_of_the_environment_and_that_of_a_file_are_both_tried(cells: C
 
 
 def test_a_dask_scheduler_takes_the_place_of_another_connection(cells: Cells, owner: Owner):
-    import distributed
+    from tests.cluster.dask_clusters import dask_cluster
 
-    options = {"host": "127.0.0.1", "protocol": "tcp://", "dashboard_address": None, "processes": False}
-    with distributed.LocalCluster(n_workers=1, **options) as dask:
+    with dask_cluster(1) as dask:
         cells(f"%mpreg connect {owner('start()')}")
         first = cells("cluster")
         assert "takes no --ask-token" in cells.error(f"%mpreg connect {dask.scheduler_address} --ask-token")
