@@ -12,6 +12,7 @@ from contextlib import suppress
 from itertools import accumulate
 from typing import Any
 
+from mpreg_lab.cells.reading.objects import is_array
 from mpreg_lab.cells.workflows.notation import Draft
 from mpreg_lab.cells.workflows.observed import Observed
 from mpreg_lab.cells.workflows.outcome import Outcome
@@ -44,6 +45,9 @@ def names_left_remote(cluster: BaseCluster, run: Run, outcome: Outcome, observed
     sums = accumulate(map(sizes.__getitem__, by_size))
     staying = {step for step, sum_bytes in zip(by_size, sums, strict=True) if sum_bytes >= _LARGE_BYTES}
     large = {name for name, step in steps.items() if step in staying and name not in with_callbacks}
+    # A changed view may prove to be a copy, and only a cell that still runs can make up for that.
+    in_doubt = large & {name for view in outcome.views if view.changed for name in view.names}
+    large -= {name for name in in_doubt if _may_be_array(cluster, run, steps[name])}
     if not large:
         return []
     groups: dict[Holder, set[Holder]] = {}
@@ -69,6 +73,12 @@ def large_remote_results(cluster: weakref.ref[BaseCluster], run: Run, steps: Col
     """Return those of some steps whose results are large, and have not been fetched from another machine."""
     sizes = {} if (far := cluster()) is None else _remote_bytes(far, run, steps)
     return [step for step, size_bytes in sizes.items() if size_bytes >= _LARGE_BYTES]
+
+
+def _may_be_array(cluster: BaseCluster, run: Run, step: StepName) -> bool:
+    empty_copies = getattr(cluster, "_empty_copies", None)
+    copies = None if empty_copies is None else empty_copies(run, run.record.members(step)[:1])
+    return copies is None or any(map(is_array, copies))
 
 
 def _remote_bytes(cluster: BaseCluster, run: Run, names: Iterable[StepName]) -> dict[StepName, float]:

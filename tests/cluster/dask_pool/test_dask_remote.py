@@ -332,6 +332,14 @@ def test_the_large_variables_of_a_cell_cross_the_link_only_when_they_are_used(re
     assert cell(f"found = {values}", "found") == cell(lines, values)
 
 
+@pytest.mark.parametrize("view", ["most(one)", "one[:end]"])
+def test_a_view_of_a_large_array_that_the_cell_changes_shares_its_memory(cell, view):
+    cell("def most(values):\n    return values[:-1]", MB=MB)
+    lines = f"end = len(load(1, MB // 2))\none = load(40, MB)\ntwo = {view}\none += 1\nout = total(one, two)"
+    cell("%%mpreg_workflow\n" + lines)
+    assert cell("two[0] = -1\nfirst = one[0]", "first") == -1
+
+
 def test_reads_inside_a_call_stay_in_the_notebook_if_the_workers_have_other_files(cell, unshared):
     (Path.cwd() / unshared.name).joinpath("size").write_text("notebook")
     cell("def read(path):\n    time.sleep(0.01)\n    return (path / 'size').read_text()", folder=unshared)
