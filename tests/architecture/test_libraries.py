@@ -118,6 +118,7 @@ OTHER_QUESTIONS = {
     ("cells.reading.set_flow", "next pop setdefault"),
     ("parallel_loops.analysis.jumps", "add append"),  # Which note an item as seen?
     ("parallel_loops.analysis.kept_handles", "add append extend insert update"),  # Which keep a handle for later?
+    ("parallel_loops.analysis.sweep_levels", "append extend"),  # Which store the results of an inner loop?
     ("parallel_loops.analysis.variables", "next sort"),  # Which are finished with a function that they receive?
     # Which objects of libraries are worth comparing on a node, and which are only scratch pads?
     ("values.inspection.acted_on", "add append extend insert partial_fit put remove update"),
