@@ -6,9 +6,9 @@ from enum import StrEnum
 
 import msgspec
 
-from mpreg_lab.protocol.messages import StepOnNode
 from mpreg_lab.support.public import public_dir
 from mpreg_lab.types import ByName, FunctionName, NodeName, Resource
+from mpreg_lab.workflow.record import StepOnNode
 from mpreg_lab.workflow.steps.text import plain
 
 

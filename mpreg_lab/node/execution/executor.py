@@ -43,14 +43,13 @@ from mpreg_lab.protocol.messages import (
     CallStarted,
     CallWaiting,
     Outcome,
-    StepOnNode,
     spans_of,
 )
 from mpreg_lab.step_context import cancel_started, enter_step
 from mpreg_lab.types import ClockTime, FunctionName, NodeName, RunId
 from mpreg_lab.values.items import small_result_in
 from mpreg_lab.workflow.cell_lines import LEAST_ROOM_BYTES
-from mpreg_lab.workflow.record import MEASURED_S, Usage
+from mpreg_lab.workflow.record import MEASURED_S, StepOnNode, Usage
 
 from .admission import Admission
 from .batches import BatchCalls, make_batch

@@ -19,16 +19,16 @@ from mpreg_lab.client.runs.saved_run import OtherRun
 from mpreg_lab.client.sync import Client
 from mpreg_lab.cluster.base_cluster import BaseCluster
 from mpreg_lab.errors import MpregError
-from mpreg_lab.protocol.messages import MOST_NAMED_STEPS, StepOnNode
+from mpreg_lab.protocol.messages import MOST_NAMED_STEPS
 from mpreg_lab.types import NodeName, RunId
 from mpreg_lab.view.cluster import StepRow
 from mpreg_lab.view.cluster_status import ClusterStatus
 from mpreg_lab.view.formats.style import line
-from mpreg_lab.view.reports.html import _name as run_name
+from mpreg_lab.view.reports.html import run_name
 from mpreg_lab.view.summaries.failures import title_of
 from mpreg_lab.workflow.columns import keys_where
 from mpreg_lab.workflow.model import SENT_FUNCTION
-from mpreg_lab.workflow.record import RunRecord, RunStatus, StepStatus
+from mpreg_lab.workflow.record import RunRecord, RunStatus, StepOnNode, StepStatus
 
 if TYPE_CHECKING:
     from mpreg_lab.notebook.widgets.run_view import RunView

@@ -30,7 +30,7 @@ from mpreg_lab.view.drawing.legend import LOOKS, outdated_results, shown_states
 from mpreg_lab.view.formats.argument_previews import argument_previews
 from mpreg_lab.view.formats.cells import Cell
 from mpreg_lab.view.formats.style import counted, line, view_css
-from mpreg_lab.view.formats.tracebacks import parts_with_cells
+from mpreg_lab.view.formats.tracebacks import masked_parts
 from mpreg_lab.view.formats.values import Preview, Rendered, encodable
 from mpreg_lab.view.reports import state as summary
 from mpreg_lab.view.reports.results_tab import ResultsPage, ResultsQuery
@@ -45,7 +45,6 @@ from mpreg_lab.view.summaries.stretches import value_counts
 from mpreg_lab.view.summaries.written_arguments import written_arguments
 from mpreg_lab.workflow.model import Group, Step, Workflow
 from mpreg_lab.workflow.record import RunRecord, RunStatus, StepRecord
-from mpreg_lab.workflow.steps.masking import Mask
 from mpreg_lab.workflow.steps.text import has_surrogates, plain
 
 from . import View, script, source
@@ -426,9 +425,8 @@ class RunView(View):
             case "debug" if self._debug is not None:
                 return {"command": self._debug(step.name)}
             case "trace":
-                failure = step.failure
-                trace = Mask().message(plain(failure.traceback)) if failure else ""
-                return {"trace": msgspec.to_builtins(parts_with_cells(trace))}
+                trace = plain(step.failure.traceback) if step.failure else ""
+                return {"trace": msgspec.to_builtins(masked_parts(trace))}
         return {"error": f"This view cannot answer {line(what, 40)!r}"}
 
     def _arguments(self, row: int, *, is_asked: bool) -> dict[str, Preview | None]:

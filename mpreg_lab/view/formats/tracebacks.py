@@ -9,6 +9,8 @@ from itertools import groupby
 
 import msgspec
 
+from mpreg_lab.workflow.steps.masking import Mask
+
 from .style import counted, line
 
 _FRAME = re.compile(r'^  File "([^"\n]*)", line (\d+)(.*)\n?((?:    .*\n?)*)', re.MULTILINE)
@@ -101,6 +103,11 @@ def parts_with_cells(traceback: str) -> tuple[TracePart, ...]:
         return found[0] if file == frame.file else found[0].replace(f'File "{frame.file}"', file, 1)
 
     return tuple(TracePart(_FRAME.sub(named, part.text), part.library) for part in trace_parts(traceback))
+
+
+def masked_parts(traceback: str) -> tuple[TracePart, ...]:
+    """Like `parts_with_cells`, for a text that may still have secrets."""
+    return parts_with_cells(Mask().message(traceback))
 
 
 def _frame(found: re.Match[str]) -> Frame:

@@ -621,7 +621,7 @@ def runs_text(runs: Sequence[RunRecord]) -> str:
     lines = [f"Runs({counted(len(runs), 'run')})"]
     for number, record in enumerate(runs):
         lines.append(
-            f"  {number:>2}  {MARK[StepStatus(record.status)]} {record.status:<9}  {_name(record)}  {record.summary}"
+            f"  {number:>2}  {MARK[StepStatus(record.status)]} {record.status:<9}  {run_name(record)}  {record.summary}"
         )
     return "\n".join(lines)
 
@@ -638,7 +638,7 @@ def runs_html(runs: Sequence[RunRecord]) -> str:
 def _row(number: int, record: RunRecord) -> Iterable[str]:
     return (
         str(number),
-        escape(_name(record)),
+        escape(run_name(record)),
         "" if (time := _time(record)) is None else timing(f"{time:%d %b, %H:%M}"),
         f"{MARK[StepStatus(record.status)]} {record.status}",
         f"{_done(record):,} of {_total(record):,} done",
@@ -647,7 +647,7 @@ def _row(number: int, record: RunRecord) -> Iterable[str]:
     )
 
 
-def _name(record: RunRecord) -> str:
+def run_name(record: RunRecord) -> str:
     """Return the name of a run, or the names of its first steps and fan-outs."""
     if record.name:
         return line(record.name, 60)
