@@ -71,7 +71,7 @@ MEMBERS = {
     "view.cluster_status.ClusterStatus": "faults kind name nodes notice queued running state states",
     "view.cluster_status.NodeStatus": """
         beliefs connected cpu_share ended functions heard in_use late life memory_bytes memory_limit_bytes name queued
-        resources results_bytes running shares_process slots speaks spilled_bytes steps_per_s waiting
+        resources results_bytes running shares_process slots speaks spilled_bytes steps steps_per_s waiting
     """,
     # Calls and loops
     "client.calls.futures.CallFuture": """

@@ -452,8 +452,11 @@ def test_a_timeout_ends_the_wait_and_not_the_run(notebook: Notebook):
 def test_nothing_of_asyncio_or_the_kernel_is_changed_permanently(notebook: Notebook):
     look = """
         loop, manager = asyncio.get_running_loop(), get_ipython().kernel.shell_channel_thread.manager
+        import warnings
+        with warnings.catch_warnings(action="ignore"):  # Its warning could arrive before or after the print.
+            policy = asyncio.get_event_loop_policy()
         print(asyncio.Task, asyncio.Future, asyncio.tasks.Task, asyncio.run, asyncio.get_event_loop,
-              asyncio.get_event_loop_policy().get_event_loop.__module__, cluster._loop.loop._run_once.__module__,
+              policy.get_event_loop.__module__, cluster._loop.loop._run_once.__module__,
               manager._shell_channel_to_main.to_stream._recv_callback, signal.getsignal(signal.SIGINT))
     """
     before = notebook.run(look)
