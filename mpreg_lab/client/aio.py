@@ -318,7 +318,7 @@ class AsyncClient:
             self.check_assigned(context, (step,))
         elif context.is_bare:  # With thousands of calls in progress, the garbage collector visits each context.
             context = self._bare_context = self._bare_context or context
-        call = SentCall(step, arguments, context.settings if is_trusted else "", self._new_run, self._cancel)
+        call = SentCall(step, arguments, context.to_send if is_trusted else "", self._new_run, self._cancel)
         contexts[call.id] = context
         started.append(call)
         self._session.send_call(call)
@@ -587,7 +587,7 @@ class AsyncClient:
                 fresh=plan.fresh,
                 cache_keys=plan.cache_keys,
                 local=local,
-                settings=context.settings if local is None and peer.connection.trusted else "",
+                settings=context.to_send if local is None and peer.connection.trusted else "",
             )
             if not waits and self._functions is not None and not have_plain_arguments(steps):
                 self._functions.capture((*submit.arguments, *[each.value for each in shared]))

@@ -314,23 +314,46 @@ def test_a_step_that_waits_for_a_call_of_its_own_keeps_its_amount_and_the_call_p
     simulate(scenario)
 
 
-def test_a_call_says_that_the_step_which_waits_for_it_holds_the_amount():
+def test_a_call_says_that_a_waiting_step_holds_the_amount():
     def scenario(simulation: Simulation) -> None:
         with launched({"a": {"gpu": 1}}) as cluster:
-            children = []
-
-            def parent() -> None:
-                children.append(cluster.submit(Workflow([step("child", gpu="1")])))
-                children[0].wait()
-
-            cluster.register(parent, resources={"gpu": 1})
-
-            run = cluster.submit(Workflow([Step("p", "parent")]))
+            cluster.register(lambda: cluster.call("work", {}, 5.0), name="parent", resources={"gpu": 1})
+            cluster.submit(Workflow([Step("p", "parent")]))
             simulation.sleep(1.0)
 
-            assert "held by a waiting step" in children[0].record.steps["child"].waits_for
-            run.cancel()
-            simulation.sleep(5.0)
+            other = cluster.submit(Workflow([step("other", gpu="1")]))
+            simulation.sleep(1.0)
+
+            assert "held by a waiting step" in other.record.steps["other"].waits_for
+            other.wait()
+
+    simulate(scenario)
+
+
+@pytest.mark.parametrize("nodes", ["a", "ab"])
+@pytest.mark.parametrize("depth", [1, 3])
+def test_a_waiting_step_lends_its_amount_to_its_own_calls_and_to_no_others(nodes, depth):
+    def scenario(simulation: Simulation) -> None:
+        with launched({name: {"db": 1} for name in nodes}) as cluster:
+            whole = {"db": Fraction(1)}
+
+            def descend(levels: int) -> int:
+                if not levels:
+                    work(whole, 1.0)
+                    return 1
+                needs = {} if levels == 2 else whole  # One between them holds nothing.
+                steps = [Step(name, "descend", (levels - 1,), resources=needs) for name in "xy"]
+                if levels == depth:
+                    work(whole, 1.0)
+                return sum(cluster.run(Workflow(steps)).results.values())
+
+            cluster.register(descend)
+
+            runs = [cluster.submit(Workflow([Step("p", "descend", (n,), resources=whole)])) for n in (depth, 0, depth)]
+            simulation.sleep(100.0)
+
+            assert [run.done and run["p"] for run in runs] == [2**depth, 1, 2**depth]
+            assert set(meter.most.values()) == {1}
 
     simulate(scenario)
 

@@ -192,11 +192,12 @@ def _permits(scheduler: RunScheduler, unfinished: list[int]) -> Iterator[str]:
 
 
 def _amounts(scheduler: RunScheduler) -> Iterator[str]:
-    """Only steps that a node has hold amounts, and no node is given more than it offers."""
+    """Only steps that a node has hold amounts, and no node is given more than it offers, apart from loans."""
     if unsent := [key for key in scheduler.amounts.held if not scheduler.attempts.is_sent[key]]:
         yield f"the rows {unsent} hold amounts, but are on no node"
     for node, stock in scheduler.amounts.stocks.items():
-        if any(stock.used[name] > units for name, units in stock.offered.items()):
+        borrowed = sum([Counter(hold.units) for hold in stock.holds.values() if hold.has_lenders], Counter())
+        if any(stock.used[name] - borrowed[name] > units for name, units in stock.offered.items()):
             yield f"node {node!r} was given {stock.in_use}"
 
 

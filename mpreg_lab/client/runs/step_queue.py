@@ -284,7 +284,7 @@ class StepQueue:
         if self.cancelled:
             new = replace(new, awaited=tuple(keys))
             self._dropped += [(key, False) for key in keys]
-        self._added.append(replace(new, settings=context.settings) if self.sends_bytes else new)
+        self._added.append(replace(new, settings=context.to_send) if self.sends_bytes else new)
         self._held += held
         if self.on_steps is not None:
             self.on_steps(dict(zip(keys, steps, strict=True)))
@@ -310,7 +310,7 @@ class StepQueue:
                 self.contexts.update(dict.fromkeys(keys, context))
             self.steps.extend_lazily(len(keys), items.step_at)
             table.add_items(names, function_name(items.step), items.step.resources)
-            self._added.append(replace(new, settings=context.settings) if self.sends_bytes else new)
+            self._added.append(replace(new, settings=context.to_send) if self.sends_bytes else new)
             if self.on_items is not None:
                 self.on_items(keys.start, items)
             return keys
@@ -370,7 +370,7 @@ class StepQueue:
             while self._new:
                 row = self._new.popleft()
                 size_bytes += 0 if row.arguments is None else row.arguments.packed_bytes
-                own = row.context.settings if self.sends_bytes and row.context is not None else settings
+                own = row.context.to_send if self.sends_bytes and row.context is not None else settings
                 if batch and (own != settings or size_bytes > _MESSAGE_BYTES):
                     self._number_batch(batch, settings)
                     batch, size_bytes = [], 0 if row.arguments is None else row.arguments.packed_bytes

@@ -13,7 +13,7 @@ import json
 import sys
 import types
 from collections.abc import Awaitable, Callable, Collection, Generator, Iterable, Iterator, Mapping
-from contextvars import Context, copy_context
+from contextvars import Context, ContextVar, copy_context
 from functools import lru_cache, partial
 from typing import Any
 
@@ -25,6 +25,7 @@ from mpreg_lab.values.copies.class_rules import adapter
 from mpreg_lab.values.inspection.libraries import PLAIN_OPTIONS, changed_options, imported, own_modules
 from mpreg_lab.values.inspection.library_users import library_of, users_of
 from mpreg_lab.workflow.model import Step
+from mpreg_lab.workflow.steps.resources import Lender
 
 from .key_settings import is_needed
 from .library_follower import follower
@@ -38,6 +39,10 @@ Options = Mapping[str, Any]
 contexts: dict[RunId, CallerContext | dict[int, CallerContext]] = {}
 """The contexts of the runs and calls that clients in this process have submitted, until they end. An open run has one
 for each step, by its key."""
+
+lenders: ContextVar[tuple[Lender, ...]] = ContextVar("lenders", default=())
+"""The current step and those that have started it, if they hold amounts. Its name lets steps inherit it."""
+_LENDERS = "lenders"
 
 _OWN_VARIABLES = "mpreg_"
 """The prefix of the context variables of this package. They describe the caller, such as its step or its open run."""
@@ -225,6 +230,17 @@ class CallerContext:
         return self._settings[1]
 
     @property
+    def lenders(self) -> tuple[Lender, ...]:
+        """See `lenders`."""
+        return self._variables.get(lenders, ())
+
+    @property
+    def to_send(self) -> str:
+        """`settings` with the lenders, which must not count for cache keys."""
+        found = self._variables.get(lenders)
+        return json.dumps(json.loads(self.settings or "{}") | {_LENDERS: found}) if found else self.settings
+
+    @property
     def received_users(self) -> Mapping[str, list[str]]:
         """The entry `USERS` of the settings from another process."""
         return self._users or {}
@@ -258,7 +274,20 @@ def settings_of(run: RunId, key: int = 0) -> str:
     """Return the settings of a step for other processes. Empty if the run was not submitted in this process."""
     found = contexts.get(run)
     context = found.get(key) if isinstance(found, dict) else found
-    return "" if context is None else context.settings
+    return "" if context is None else context.to_send
+
+
+def lenders_of(run: RunId, key: int, settings: str) -> tuple[Lender, ...]:
+    """Return the steps whose amounts a step can borrow. See `context_of`."""
+    found = contexts.get(run)
+    context = found.get(key) if isinstance(found, dict) else found
+    if context is not None:
+        return context.lenders
+    return _lenders_in(json.loads(settings)) if f'"{_LENDERS}"' in settings else ()
+
+
+def _lenders_in(settings: Mapping[str, Any]) -> tuple[Lender, ...]:
+    return tuple(map(Lender._make, settings.get(_LENDERS, ())))
 
 
 @types.coroutine
@@ -345,6 +374,8 @@ def _received(settings: str) -> CallerContext:
 
 
 def _with_variables(found: Mapping[str, Options]) -> CallerContext:
+    if _LENDERS in found:
+        lenders.set(_lenders_in(found))
     if "decimal" in found:
         options = {**_DECIMAL_DEFAULTS, **found["decimal"]}
         options["traps"] = [getattr(decimal, name) for name in options["traps"].split()]

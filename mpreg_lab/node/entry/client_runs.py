@@ -786,6 +786,10 @@ class ClientRuns:
                 demands.append(demand)
                 # Next time, the other demands come first.
                 self._waiting[demand] = self._waiting.pop(demand)
+            elif self._router.amounts.borrowers:  # They may fit where the first run does not.
+                for other in [each for each in runs if each in self._router.amounts.borrowers]:
+                    if other in runs and not has_expired(other):
+                        runs[other].use_slots(demand, sys.maxsize)
 
     # --- lost clients ---
 

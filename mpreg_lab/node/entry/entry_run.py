@@ -71,6 +71,7 @@ from mpreg_lab.workflow.scheduling.ready import Demand
 from mpreg_lab.workflow.scheduling.retries import LONGEST_DELAY_S, is_retried, notice_of_delay
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.throttles import RunPermits, Throttles
+from mpreg_lab.workflow.steps.resources import Lender
 from mpreg_lab.workflow.steps.step_options import RAISE
 
 from .appends import AppendQueue
@@ -150,6 +151,8 @@ class EntryRun:
             journal_of=partial(_journal_of, weakref.ref(self)),
             stack_of=TimeoutStacks(submit.u),
         )
+        self._scheduler.amounts.run = submit.u
+        self._scheduler.amounts.lenders_of = partial(_lenders_of, weakref.ref(self))
         if shares is not None and placer.is_idle:  # Beside another run, steps keep the shares of their nodes.
             self._scheduler.use_shares(shares, placer.home)
         if submit.workflow.cell is not None:
@@ -674,6 +677,11 @@ class EntryRun:
         if key is not None and (node := table.node[key]) and (stack := stack_text(self.id, key, node)):
             error.add_note(f"step {table.names[key]!r} was here:\n{stack}")
         return error
+
+
+def _lenders_of(reference: weakref.ref[EntryRun], key: int) -> tuple[Lender, ...]:
+    run = reference()
+    return () if run is None else run._calls.lenders_of(key)
 
 
 def _journal_of(held: weakref.ref[EntryRun], node: NodeName) -> ReadJournal | None:

@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 from msgspec.structs import replace
 
-from mpreg_lab.engine.settings.caller_context import settings_of
+from mpreg_lab.engine.settings.caller_context import lenders_of, settings_of
 from mpreg_lab.node.cache.awaited import AwaitedRuns, LastRun
 from mpreg_lab.node.cache.earlier_writes import EarlierWrites
 from mpreg_lab.node.cache.step_history import RunNotes, StepHistory
@@ -69,7 +69,7 @@ from mpreg_lab.workflow.scheduling.fallbacks import Shortened, ShortenedLists, f
 from mpreg_lab.workflow.scheduling.scheduler import RunScheduler
 from mpreg_lab.workflow.scheduling.sites import compared_keys, is_one_of_several, sites_in
 from mpreg_lab.workflow.steps.names import line_of
-from mpreg_lab.workflow.steps.resources import joined, names_in
+from mpreg_lab.workflow.steps.resources import Lender, joined, names_in
 
 from .run_batches import ItemArguments, LargeInRanges, item_for, returned_many
 from .run_seeds import RunSeeds
@@ -244,6 +244,11 @@ class RunCalls:
         for key in keys:
             groups.setdefault(self._settings_of(key), []).append(key)
         return groups
+
+    def lenders_of(self, key: int) -> tuple[Lender, ...]:
+        """Return the steps whose amounts a step can borrow."""
+        added = self._added_settings[bisect(self._append_starts, key) - 1]
+        return lenders_of(self.id, key, self._settings or added)
 
     def _settings_of(self, key: int) -> str:
         added = self._added_settings[bisect(self._append_starts, key) - 1]

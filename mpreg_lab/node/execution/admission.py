@@ -6,6 +6,7 @@ up has not stopped yet.
 
 from __future__ import annotations
 
+from mpreg_lab.engine.settings.caller_context import lenders_of
 from mpreg_lab.workflow.scheduling.amounts import Hold, Stock
 from mpreg_lab.workflow.steps.resources import Units, units_in
 
@@ -24,11 +25,11 @@ class Admission:
         """Return whether a job has its amounts now. If not, it waits until `next_admitted` returns it."""
         if job in self.held:
             return True
-        units = _units_of(job)
-        if self.stock.lacks(units, map(_units_of, self.waiting)) is not None:
+        units, key = _units_of(job), job.calls[0].key
+        if self.stock.lacks(units, map(_units_of, self.waiting), lenders_of(job.run, key, job.settings)) is not None:
             self.waiting[job] = None
             return False
-        self.held[job] = self.stock.take(units)
+        self.held[job] = self.stock.take(units, (job.run, key))
         return True
 
     def free(self, job: Job) -> None:

@@ -42,7 +42,7 @@ from mpreg_lab.engine.calling.watch import Copies, SeedsOfWork, Work
 from mpreg_lab.engine.memory import Memory
 from mpreg_lab.engine.output import Printed, capture_with, reclaim_streams
 from mpreg_lab.engine.program import program
-from mpreg_lab.engine.settings.caller_context import context_of
+from mpreg_lab.engine.settings.caller_context import context_of, lenders
 from mpreg_lab.engine.settings.library_follower import follower
 from mpreg_lab.engine.settings.seeds import seed_of
 from mpreg_lab.engine.tracking import RelativePathRefused
@@ -80,6 +80,7 @@ from mpreg_lab.workflow.steps.blocks import body_of, without_waits
 from mpreg_lab.workflow.steps.findings import OWN_LOCKS, PROCESS
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.notices import Notice, NoticeKind
+from mpreg_lab.workflow.steps.resources import Lender
 from mpreg_lab.workflow.steps.text import whole
 
 from . import awaiting
@@ -243,6 +244,9 @@ class Caller:
         That time is not the item's. Otherwise, items would seem slow, and go on travelling singly.
         """
         variables = self.enter(job, call, printed, function)
+        if call.amounts:
+            itself = Lender(job.run, call.key, self.node, call.amounts, is_async=job.task is not None)
+            variables.run(lenders.set, (*variables.get(lenders, ()), itself))
         loading_s = 0.0
         if call.loop is not None and call.loop.repeated is not None:
             before_s = runtime.monotonic()

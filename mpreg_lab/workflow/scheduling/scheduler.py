@@ -957,7 +957,9 @@ class RunScheduler:
             else:
                 self._reasons.refused_by_rate(demand, throttle, now_s)
             return False
-        request = self.amounts.request(demand, needs or {})
+        request = self.amounts.request(key, demand, needs or {})
+        if request.lenders:
+            avoid = ()  # A retry may find its amounts nowhere else.
         is_at_limit = self.permits.throttles.full_nodes(throttle) if throttle and throttle.per_node else None
         if is_at_limit is not None or needs:
 

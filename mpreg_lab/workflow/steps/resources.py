@@ -18,9 +18,9 @@ from collections.abc import Collection, Iterable, Mapping
 from decimal import Decimal
 from functools import lru_cache
 from numbers import Real
-from typing import Any
+from typing import Any, NamedTuple
 
-from mpreg_lab.types import Resource
+from mpreg_lab.types import NodeName, Resource, RunId
 
 Units = Mapping[Resource, int]
 """Amounts in millionths, by the names of their resources."""
@@ -52,6 +52,20 @@ def amount_text(units: int) -> str:
 def joined(name: str, units: int) -> Resource:
     """The opposite of `split`."""
     return Resource(f"{name}:{amount_text(units)}" if units else name)
+
+
+class Lender(NamedTuple):
+    """A step that holds amounts. While it waits, the work that it has started can use them.
+
+    Attributes:
+        is_async: It then lends them all the time, because a node does not learn what a function awaits.
+    """
+
+    run: RunId
+    key: int
+    node: NodeName
+    amounts: tuple[Resource, ...]
+    is_async: bool
 
 
 def from_mapping(amounts: Mapping[Any, object]) -> list[object]:

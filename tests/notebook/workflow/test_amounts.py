@@ -74,3 +74,28 @@ def test_numbers_that_begin_with_zero_each_mean_their_own_node(shell):
     shell.user_ns["cluster"].stop_node("s1")
     with pytest.raises(RoutingError, match=r"Nodes with 'shard:1': none\. Node 's1' had it, but is gone\. Add a node"):
         execute(shell, "one = where() @ 'shard:1'")
+
+
+NESTED = """
+DB = {"db": 1}
+def query(n): return n + 1
+def by_submit(n): return cluster.options(resources=DB).submit(query, n).result()
+def by_call(n): return cluster.call("placed_query", n)
+def by_map(n): return max(cluster.options(resources=DB).map(query, [n - 1, n]))
+def by_place(n): return placed_query(n)
+def by_helper(n): return cluster.submit(by_submit, n).result()
+async def by_await(n): return await cluster.call_async("placed_query", n)
+"""
+
+
+@pytest.mark.parametrize("nodes", ["a=db:1", pytest.param("a=db:1 b=db:1 --processes", marks=pytest.mark.slow)])
+def test_a_function_lends_its_amount_to_the_calls_that_it_waits_for(shell, nodes):
+    define(shell, f"%mpreg start {nodes}")
+    define(shell, "%%mpreg_functions -r db:1\ndef placed_query(n): return n + 1")
+    define(shell, NESTED)
+    names = shell.user_ns
+
+    for name in ("by_submit", "by_call", "by_map", "by_place", "by_helper", "by_await"):
+        futures = [names["cluster"].options(resources={"db": 1}).submit(names[name], n) for n in range(3)]
+
+        assert [each.result(timeout=60) for each in futures] == [1, 2, 3], name
