@@ -13,8 +13,10 @@ from numbers import Number
 from types import BuiltinFunctionType, FunctionType, ModuleType
 
 from mpreg_lab.cells.reading.scopes import root_of
+from mpreg_lab.errors import MagicError
+from mpreg_lab.values.inspection.bytecode import mentions
 
-from .load_data import names_in
+from .load_data import MAGIC, names_in
 
 _GENERATORS = {("random", "Random"), ("numpy", "Generator"), ("numpy", "RandomState"), ("torch", "Generator")}
 _GENERATORS |= {("faker", "Faker")}
@@ -44,6 +46,34 @@ def first_lines(statements: list[ast.stmt], variables: Mapping[str, object]) -> 
         else:
             mentioned |= names
             assigned |= targets
+    return found
+
+
+def check_order(statements: list[ast.stmt], first: list[ast.stmt], variables: Mapping[str, object]) -> None:
+    """Raise MagicError if one of the `first_lines` would pass an earlier line that uses the same iterator or list."""
+    used_in: dict[int, int] = {}
+    for statement in statements if first else ():
+        if statement not in first:
+            used_in |= dict.fromkeys(_reached(statement, variables), statement.lineno)
+            continue
+        for name in sorted(advanced(statement, variables)):
+            if not isinstance(variables[name], Number) and (line := used_in.get(id(variables[name]))):
+                raise MagicError(
+                    f"{MAGIC}: line {statement.lineno} would take its value from {name!r} before line {line} uses it. "
+                    f"Take each value in a line of its own, as in `key = next(ids)`, above line {line}"
+                )
+
+
+def _reached(statement: ast.stmt, variables: Mapping[str, object]) -> set[int]:
+    """Return the ids of the values that a line names, also through functions of the notebook."""
+    found: set[int] = set()
+    names = names_in(statement)
+    while names:
+        value = variables.get(names.pop())
+        if id(value) not in found:
+            found.add(id(value))
+            if isinstance(value, FunctionType) and value.__module__ == variables.get("__name__"):
+                names.extend(mentions(value.__code__).names)
     return found
 
 

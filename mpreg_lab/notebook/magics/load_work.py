@@ -26,7 +26,7 @@ from mpreg_lab.support.global_generators import seeded_by_name
 from mpreg_lab.workflow.model import Workflow
 
 from .load_data import MAGIC, arguments_with, names_in
-from .load_state import advanced, assigned_by, counted_inside, first_lines, only_takes
+from .load_state import advanced, assigned_by, check_order, counted_inside, first_lines, only_takes
 
 CellWork = Workflow | Varied | Rebuilt
 
@@ -67,6 +67,7 @@ class Executions:
         with suppress(SyntaxError):  # The reader reports it. As there, the first line is that of the magic.
             self._statements = ast.parse("\n" + text).body
         self._first = first_lines(self._statements, {**variables, **dict.fromkeys(turns.values)})
+        check_order(self._statements, self._first, {**variables, **dict.fromkeys(turns.values)})
         self._first_code = compile(ast.Module(self._first, []), "<request>", "exec")
         moved = {line for each in self._first for line in range(each.lineno, (each.end_lineno or 0) + 1)}
         self._text = "\n".join("" if line in moved else each for line, each in enumerate(text.split("\n"), 2))

@@ -90,3 +90,22 @@ def test_a_connected_cluster_gets_a_copy_with_each_request(shell, outcome):
 
         assert "each request brings its own copy" in outcome(f"{LOAD}ticket()")
         assert outcome(f"{LOAD}harmless(2)") == "4 4 4"
+
+
+@pytest.mark.parametrize("taken", ["next(ids)", "next(alias)", "fresh()"])
+def test_a_line_that_would_take_its_id_before_an_earlier_line_is_refused(shell, outcome, taken):
+    run(shell, "%mpreg start 1")
+    run(
+        shell, "import itertools\nids = alias = itertools.count()\ndef fresh(): return next(ids)\ndef same(x): return x"
+    )
+
+    found = outcome(f"{LOAD}x = same({taken})\nk = next(ids)\nnote((x, k))")
+
+    assert "line 3 would take its value from 'ids' before line 2" in found
+
+
+def test_a_line_takes_its_id_below_a_line_with_another_counter(shell, outcome):
+    run(shell, "%mpreg start 1")
+    run(shell, "import itertools\nids, tens = itertools.count(), itertools.count(10)\ndef same(x): return x")
+
+    assert outcome(f"{LOAD}x = same(next(tens))\nk = next(ids)\nnote((x, k))") == "(10, 0) (11, 1) (12, 2)"
