@@ -147,3 +147,18 @@ def test_retries_do_not_wait_without_a_backoff_or_for_other_errors_and_the_error
                 assert simulation.now_s - began_s == pytest.approx(waits_s, abs=0.1), options
 
     simulate(scenario)
+
+
+@pytest.mark.parametrize(("options", "waits_s"), [({}, 31.0), ({"wait_for": 0.5}, 0.5)])
+def test_retries_also_wait_for_a_stopped_node_and_wait_for_shortens_that(options, waits_s):
+    def scenario(simulation: Simulation) -> None:
+        with launched() as cluster:
+            cluster.stop_node("gpu-1")
+            began_s = simulation.now_s
+
+            with pytest.raises((RoutingError, RunError), match="gpu-1"):
+                cluster.run(Workflow([Step("s", "echo", (1,), resources="gpu", retries=5, backoff=1.0, **options)]))
+
+            assert simulation.now_s - began_s == pytest.approx(waits_s, abs=0.1)
+
+    simulate(scenario)
