@@ -15,7 +15,8 @@ WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 README = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
-START, FIRST, SWEEP, SLOW, CLUSTER, _, _, LOAD, _ = README
+START, FIRST, SWEEP, CLUSTER, _, _, LOAD, _ = README
+SLOW_START, SLOW = (block.text for block in blocks(ROOT / "docs/guide/slow-cells.md"))
 SEVERAL_PLACES = re.compile(r", node-\d|\d+ nodes")
 UNTIL_PREPARED = """
 import asyncio, sys
@@ -99,8 +100,8 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     assert_side_by_side(view, "model_selection.cross_val_score")
 
 
-def test_the_slow_cell_of_the_readme_ends_with_its_line(lab: Lab):
-    lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{START}", FIRST, SLOW]))
+def test_the_slow_cell_of_the_guide_ends_with_its_line(lab: Lab):
+    lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{SLOW_START}", FIRST, SLOW]))
 
     for index in range(3):
         assert lab.run_cell(index)

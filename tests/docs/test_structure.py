@@ -37,8 +37,8 @@ def test_the_readme_leads_to_each_part():
     assert [part for part, pages in parts().items() if listed.isdisjoint(pages)] == []
 
 
-def test_the_guide_has_at_most_10000_words():
-    assert sum(map(words, parts()["Guide"])) <= 10_000
+def test_the_guide_has_at_most_8400_words():
+    assert sum(map(words, parts()["Guide"])) <= 8_400
 
 
 def test_the_quick_start_has_the_install_command_of_the_readme():

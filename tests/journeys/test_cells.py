@@ -11,8 +11,9 @@ from jupyter_client.manager import run_kernel
 from tests.docs.pages import ROOT, blocks
 
 CELLS = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
-START, FIRST, SWEEP, SLOW, CLUSTER, ROUTED, _, LOAD, STOP = CELLS
+START, FIRST, SWEEP, CLUSTER, ROUTED, _, LOAD, STOP = CELLS
 GUIDE = [block.text for block in blocks(ROOT / "docs/guide/workflows.md")]
+SLOW_START, SLOW = (block.text for block in blocks(ROOT / "docs/guide/slow-cells.md"))
 
 
 class Notebook:
@@ -107,6 +108,8 @@ def test_the_loop_of_the_guide_has_stages_and_the_output_of_plain_python(noteboo
 
 def test_a_slow_cell_has_the_output_and_the_variables_of_plain_python(notebook):
     assert SLOW.startswith("%%mpreg_parallel\n")
+    notebook.run(SLOW_START)
+    notebook.run_plainly(SLOW_START)
 
     printed = notebook.run(SLOW)
 

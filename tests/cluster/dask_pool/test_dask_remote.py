@@ -111,6 +111,7 @@ def warnings_of(cluster):
 @pytest.mark.weekly
 def test_the_cells_of_the_readme_give_the_values_of_plain_python(cluster, cell):
     texts = [block.text for block in blocks(ROOT / "README.md") if block.language == "python"]
+    texts += [block.text for block in blocks(ROOT / "docs/guide/slow-cells.md")]
     # The cluster of this test takes the place of the one that the README starts. It has no `gpu`, and kills no node.
     texts = [text for text in texts if text.startswith("%") and not text.startswith(("%%mpreg_load", "%mpreg stop"))]
     texts = [text.replace("%mpreg start", "#").replace('@ "gpu"', "") for text in texts]
