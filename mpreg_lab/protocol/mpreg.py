@@ -1,6 +1,10 @@
 """The protocol of MPREG: its commands, in which strings can refer to other steps, and its messages in JSON.
 
 In the rest of the package, a string is always a string, and references are written `Ref("rows")`.
+
+Between servers, a node differs from MPREG of 2025 on purpose. It answers an invalid message or a failed `internal-rpc`
+with an error, where MPREG closes the connection. It does not register a HELLO from another cluster or without a URL,
+although it answers the latter with "ADDED". It stops calling a server whose connection has closed.
 """
 
 from __future__ import annotations
