@@ -142,7 +142,8 @@ export class StepPanel {
       });
     }
     if (failure) {
-      sections.push({
+      // Previews of the arguments would push the error out of sight.
+      sections.unshift({
         name: "trace",
         facts: [failure, asked("trace"), this.equalErrors(step)],
         create: () => this.createFailure(step, failure),
