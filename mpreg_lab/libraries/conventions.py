@@ -69,6 +69,7 @@ keeps_arguments = _names(
     """(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items
     per_(node|thread) cache"""
 )
+combines_lazily = _names("product combinations permutations")
 is_iterator = _names(
     """iter zip map filter enumerate reversed StringIO BytesIO default_rng RandomState Random Generator Faker
     .*Queue"""

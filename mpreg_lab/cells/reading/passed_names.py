@@ -12,6 +12,7 @@ text shows it, according to the judge in `libraries.calls`.
 from __future__ import annotations
 
 import ast
+import builtins
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import Literal, NamedTuple
@@ -65,6 +66,9 @@ class PassedNames:
         late: The global variables that its functions read.
         keys: The texts with which it indexes each name, as in `run["rows"]`.
         needs: For each name that it leaves, the names in the statements that write it.
+        streams: The names whose values advance when it uses them: iterators, and random generators with a seed.
+        overridden: The names that it assigns below an `if` without `else`, outside of loops.
+        deleted: The variables that it deletes in the end.
     """
 
     reads: set[str] = field(default_factory=set)
@@ -72,6 +76,9 @@ class PassedNames:
     writes: dict[str, Write] = field(default_factory=dict)
     keys: dict[str, set[str]] = field(default_factory=dict)
     needs: dict[str, set[str]] = field(default_factory=dict)
+    streams: set[str] = field(default_factory=set)
+    overridden: set[str] = field(default_factory=set)
+    deleted: set[str] = field(default_factory=set)
 
     def unrelated_to(self, name: str) -> set[str]:
         """Return the names that the cell only reads for its other results."""
@@ -94,6 +101,7 @@ class _Facts:
 
     is_import: bool = False
     is_class: bool = False
+    is_stream: bool = False
     late: set[str] = field(default_factory=set)
     changes: set[str] = field(default_factory=set)
     changed_arguments: set[int | str] = field(default_factory=set)
@@ -153,6 +161,8 @@ class NotebookReader:
             if write is not before.get(name) and write.kind != "import":
                 writes[name] = write._replace(formula=formula, sources=sources, calls=calls)
                 self._found.needs.setdefault(name, set()).update(self._used)
+                if write.is_optional and isinstance(node, ast.If) and not node.orelse:
+                    self._found.overridden.add(name)
 
     def _visit(self, node: ast.AST) -> None:
         match node:
@@ -160,6 +170,8 @@ class NotebookReader:
                 self._use(node.id)
             case ast.Name(ctx=ast.Store()):
                 self._bind(node.id, "value")
+            case ast.Name():
+                self._found.deleted.add(node.id)
             case ast.Attribute(ctx=ast.Store() | ast.Del()) | ast.Subscript(ctx=ast.Store() | ast.Del()):
                 self._visit_all(ast.iter_child_nodes(node))
                 self._change(_owner(node))
@@ -218,6 +230,8 @@ class NotebookReader:
             self._used.add(each)
             if each not in self._found.writes:
                 self._found.reads.add(each)
+                if each == SEED or self._of(each).is_stream:
+                    self._found.streams.add(each)
 
     def _reached(self, name: str, link: Literal["late", "holds"]) -> list[str]:
         """Return a name, followed by those that it leads to."""
@@ -227,6 +241,7 @@ class NotebookReader:
         return found
 
     def _bind(self, name: str, kind: Kind, facts: _Facts = _NO_FACTS) -> None:
+        self._found.deleted.discard(name)
         earlier = self._found.writes.pop(name, None)
         is_optional = self._is_optional and (earlier is None or earlier.is_optional)
         self._found.writes[name] = Write(kind, is_optional=is_optional)
@@ -257,9 +272,10 @@ class NotebookReader:
                 late |= self._of(each.id).late
         holds = {name for name in _held(value) if not self._of(name).is_import}
         for target in targets:
+            is_stream = kind == "value" and isinstance(target, ast.Name) and _is_stream(value)
             self._visit(target)
             for name in assigned_names(target):
-                self._bind(name, kind, _Facts(late=late, holds=holds.copy()))
+                self._bind(name, kind, _Facts(is_stream=is_stream, late=late, holds=holds.copy()))
 
     def _comprehension(self, node: Comprehension) -> None:
         self._use_all(outer_names(node))
@@ -344,6 +360,17 @@ def _shape_of(node: ast.Call, *, is_unused: bool) -> CallShape:
 
 def _last_name(node: ast.expr) -> str:
     return str(getattr(node, "attr", None) or getattr(node, "id", ""))
+
+
+def _is_stream(node: ast.expr) -> bool:
+    """A random generator without a seed gives other numbers in each run from the top, so its state does not matter."""
+    if isinstance(node, ast.Call) and (node.args or node.keywords):
+        name = _last_name(node.func)
+        is_method = isinstance(node.func, ast.Attribute)
+        if is_method and hasattr(builtins, name):  # `df.map(f)` is a table.
+            return False
+        return bool(conventions.is_iterator(name) or conventions.combines_lazily(name))
+    return isinstance(node, ast.GeneratorExp)
 
 
 def _owner(node: ast.expr) -> str:

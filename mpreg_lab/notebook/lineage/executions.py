@@ -90,6 +90,8 @@ class Execution:
         undefined: The inputs that no cell assigns any more.
         strayed: The inputs from cells that have first run after it, and show no sign of being inserted above it.
         fed_back: For each input that it or a cell below it had overwritten, that cell.
+        takers: For each of its iterators and random generators, the cells that have advanced it, each with its text.
+        taken: For each such input, those that had advanced it before.
         files: What its cached steps have read.
         touched: One of these files that was written since, if the cache cannot be asked.
         took_s, has_failed: The outcome of a plain cell.
@@ -112,6 +114,8 @@ class Execution:
     undefined: list[str] = field(default_factory=list)
     strayed: set[str] = field(default_factory=set)
     fed_back: dict[str, Cell] = field(default_factory=dict)
+    takers: dict[str, Takers] = field(default_factory=dict)
+    taken: dict[str, Takers] = field(default_factory=dict)
     files: ReadFiles | None = None
     touched: str = ""
     took_s: float | None = None
@@ -126,6 +130,13 @@ class Execution:
     def writes(self) -> Mapping[str, Write]:
         """How its text assigns each name."""
         return self.passed.writes
+
+    def note_taken(self) -> None:
+        """Note that it advances the iterators and random generators among its inputs."""
+        for name, source in self.inputs:
+            if name in self.passed.streams:
+                self.taken[name] = source.takers.get(name, ())
+                source.takers[name] = (*self.taken[name], (self.cell, self.cell.text))
 
     def is_replaced(self, name: str) -> bool:
         """Return whether its cell has another version of a name by now."""
@@ -142,6 +153,25 @@ class Execution:
 
 Input = tuple[str, Execution]
 """A name, and where its value comes from."""
+Takers = tuple[tuple[Cell, str], ...]
+
+
+def out_of_turn(cells: Sequence[Cell]) -> dict[Cell, str]:
+    """Return the cells that found an iterator or a random generator in another state than a run from the top would.
+
+    Args:
+        cells: Those of the page, from top to bottom.
+    """
+    found = {}
+    expected: dict[tuple[str, Cell], Takers] = {}
+    for cell in cells:
+        for name, source in cell.inputs:
+            if cell.latest is not None and name in cell.latest.taken:
+                above = expected.get((name, source.cell), ())
+                expected[name, source.cell] = (*above, (cell, cell.text))
+                if cell.latest.taken[name] != above and cell.names:
+                    found[cell] = name
+    return found
 
 
 def upstream(execution: Execution) -> set[Cell]:
@@ -172,7 +202,12 @@ def in_order(cells: Sequence[Cell]) -> list[Cell]:
 
 
 def cells_to_run(
-    outdated: Collection[Cell], cells: Sequence[Cell], owners: Mapping[str, Execution], last: Collection[str] = ()
+    outdated: Collection[Cell],
+    cells: Sequence[Cell],
+    owners: Mapping[str, Execution],
+    last: Collection[str] = (),
+    *,
+    rewinds: bool = False,
 ) -> list[Cell]:
     """Return the outdated cells in order, with those that must restore their inputs first.
 
@@ -181,6 +216,7 @@ def cells_to_run(
     Args:
         owners: Where the variables of the notebook come from.
         last: The variables that must end with their values from the last cell that assigns them.
+        rewinds: Whether iterators and random generators begin again, with all cells that advance them.
     """
     ordered = [cell for cell in in_order(cells) if not cell.is_gone]
     writers = {name: each for cell in ordered if (each := cell.latest) for name in each.variables if name in last}
@@ -193,8 +229,15 @@ def cells_to_run(
     while count != len(chosen):
         count = len(chosen)
         holders = dict(owners)
+        above: dict[str, Cell] = {}
         for cell in ordered:
             again = [(name, source) for name, source in cell.inputs if source.cell in chosen]
+            streams = cell.latest.passed.streams if rewinds and cell.latest else ()
+            if any(name in streams for name, _ in again):
+                chosen.add(cell)
+            variables = cell.latest.variables if cell.latest else set()
+            earlier = {name: above[name] for name in variables if name in above}
+            above |= dict.fromkeys(variables, cell)
             if any(name not in each.constants or (name in filled and name not in each.imports) for name, each in again):
                 chosen.add(cell)
             if cell not in chosen or cell.latest is None:
@@ -206,9 +249,16 @@ def cells_to_run(
                 holder = holders[name].cell if name in holders else None
                 is_overwritten = name in source.variables - source.imports and holder is not origin
                 # A cell may have run on its own result on purpose, but hardly on that of a later one.
-                if is_overwritten or (origin.latest is not None and {*origin.latest.fed_back.values()} - {origin}):
+                is_fed_back = origin.latest is not None and bool({*origin.latest.fed_back.values()} - {origin})
+                if is_overwritten or is_fed_back or name in streams:
                     chosen.add(origin)
+            for name in cell.latest.passed.overridden & earlier.keys():
+                # `if FLAG: limit = 5` may leave the variable as it is this time.
+                if name not in holders or holders[name].cell is not earlier[name]:
+                    chosen.add(earlier[name])
             holders |= dict.fromkeys(cell.latest.variables, cell.latest)
+            for name in cell.latest.passed.deleted:
+                holders.pop(name, None)
         if count == len(chosen):  # Before that, some of the cells that overwrite a variable are missing.
             chosen.update(each.cell for name, each in writers.items() if _is_hidden(name, each, holders.get(name)))
     return [cell for cell in ordered if cell in chosen]

@@ -32,7 +32,7 @@ from mpreg_lab.workflow.steps.names import line_of
 from . import plain_cells
 from .cell_log import CellLog, LoggedCell, is_brief_scalar
 from .cell_matching import earlier_cell, may_repeat, may_replace, overrides
-from .executions import Cell, Execution, Input, cells_to_run, in_order, upstream
+from .executions import Cell, Execution, Input, cells_to_run, in_order, out_of_turn, upstream
 from .page_order import in_page_order, note_missed
 from .read_files import ReadFiles
 
@@ -78,6 +78,8 @@ class Lineage:
         self._reader = NotebookReader()
         self._owners: dict[str, Execution] = {}
         """Where the variables of the notebook come from."""
+        self._deleted: set[str] = set()
+        """Those of them that a cell has deleted since."""
         self._of_run_ids = weakref.WeakValueDictionary[str, Execution]()
         self._last_rerun: tuple[int, Execution] | None = None
         """The turn of the cell that has started a rerun, and its execution."""
@@ -122,6 +124,7 @@ class Lineage:
         if is_load:
             names.writes.clear()  # Each request has variables of its own.
         is_opaque = plain_cells.correct(names, logged)
+        self._deleted |= names.deleted
         rerun = self._last_rerun[1] if self._last_rerun and self._last_rerun[0] == request.turn else None
         # Its magics can have assigned variables, as `%mpreg wait` does.
         for name in [name for name in names.writes if name in logged.of_workflows]:
@@ -217,6 +220,7 @@ class Lineage:
         cell.magic_line = draft.magic_line
         cell.is_gone = False
         execution.cell = cell
+        execution.note_taken()
 
     def _note_rivals(self, execution: Execution) -> None:
         for name in execution.cell.names:
@@ -326,6 +330,8 @@ class Lineage:
 
     def _own(self, name: str, execution: Execution) -> None:
         self._owners[name] = execution
+        if name not in execution.passed.deleted:
+            self._deleted.discard(name)
         execution.variables.add(name)
 
     # --- while a workflow cell runs ---
@@ -352,6 +358,7 @@ class Lineage:
         """
         with self._lock:
             self._remove(current_cell.request.deleted)
+            self._deleted |= passed.deleted
             draft = Cell(current_cell.request, "workflow", text.strip(), number, tuple(names), name)
             if (current := self._log().current) is not None:
                 draft.magic_line = current.text.lstrip().partition("\n")[0]
@@ -556,9 +563,13 @@ class Lineage:
         """Return the cells of the graph in the order of their first runs."""
         with self._lock:
             positions = {cell: position for position, cell in enumerate(self._shown())}
-            return [(cell, self._summary(cell, positions)) for cell in positions]
+            streams = out_of_turn(self._present())
+            return [(cell, self._summary(cell, positions, streams.get(cell, ""))) for cell in positions]
 
-    def _summary(self, cell: Cell, positions: Mapping[Cell, int]) -> CellSummary:
+    def _present(self) -> list[Cell]:
+        return [cell for cell in in_page_order(self._cells, self._page) if not cell.is_gone]
+
+    def _summary(self, cell: Cell, positions: Mapping[Cell, int], stream: str) -> CellSummary:
         latest = cell.latest
         assert latest is not None
         # Data says more about a cell than its settings and functions do.
@@ -566,7 +577,7 @@ class Lineage:
         uses = [(name, positions[source.cell]) for name, source in arrows if source.cell in positions]
         why = _why_undefined(cell) or self._why(cell)
         summary = CellSummary(cell.number, cell.name, cell.names, uses, cell.record, why, cell.kind)
-        doubt = self._doubt(cell, latest)
+        doubt = self._doubt(cell, latest) or _why_out_of_turn(stream)
         unknown = doubt or _unknown(latest)
         return summary._replace(
             took_s=latest.took_s, has_failed=latest.has_failed, unknown=unknown, differs=bool(doubt)
@@ -591,13 +602,16 @@ class Lineage:
         """Return what the user must run to make the notebook current."""
         with self._lock:
             shown = set(self._shown())
-            cells = [cell for cell in in_page_order(self._cells, self._page) if not cell.is_gone]
+            cells = self._present()
             outdated = [cell for cell in cells if self._why(cell)]
             wrong = {cell for cell in outdated if cell in shown or cell.names}
             wrong |= {cell for cell in shown.intersection(cells) if cell.latest and cell.latest.fed_back}
+            wrong |= shown.intersection(out_of_turn(cells))
+            wrong |= {cell for cell in cells if cell.has_failed and self._deleted.intersection(dict(cell.inputs))}
             # Many cells have a `fig` or a `row` of their own, which alone is no reason to run the last of them.
             passed = {name for cell in cells for name, _ in cell.inputs}.union(*[cell.names for cell in shown])
-            ordered = cells_to_run(wrong, cells, self._owners, self._owners.keys() if wrong else passed)
+            owners = {name: each for name, each in self._owners.items() if name not in self._deleted}
+            ordered = cells_to_run(wrong, cells, owners, owners.keys() if wrong else passed, rewinds=True)
             others = [cell for cell in outdated if cell not in ordered]
             undefined = {cell: cell.latest.undefined for cell in cells if cell.latest and cell.latest.undefined}
             return Todo(
@@ -622,6 +636,12 @@ def _note_dropped(execution: Execution, cell: Cell) -> None:
 def _why_undefined(cell: Cell) -> str:
     names = cell.latest.undefined if cell.latest and not cell.is_gone else []
     return f"no cell defines {line(listed(names, 3), 120)} any more" if names else ""
+
+
+def _why_out_of_turn(stream: str) -> str:
+    if stream == SEED:
+        return "a run from the top draws other random numbers"
+    return f"a run from the top takes other values from {line(stream, 40)}" if stream else ""
 
 
 def _why_missed(user: Execution, name: str, source: Execution) -> str:

@@ -1,5 +1,7 @@
 """`%mpreg graph` is not green after an edit that makes the notebook differ from a run from the top."""
 
+import re
+
 import pytest
 
 from mpreg_lab.notebook.kernel import current_cell
@@ -243,3 +245,43 @@ def test_only_a_cell_that_has_succeeded_says_that_the_notebook_keeps_a_variable(
 def test_the_number_of_a_cell_stays_in_one_line():
     for limit_px in range(90, 260, 5):
         assert not any(each.endswith("[") for each in wrapped("to restore it, run [2], [13]", limit_px, 11))
+
+
+RESULT = "%%mpreg_workflow\nresult = repr(value);"
+SEEDED = "import random\nrng = random.Random(0)"
+EDITED = {
+    "own generator": ([SEEDED, "value = rng.random()"], 1, "value = -rng.random()", [0, 1, 2]),
+    "more draws": ([SEEDED, "n = rng.random()", "value = rng.random()"], 1, "n = rng.gauss()", [0, 1, 2, 3]),
+    "global seed": (["import random\nrandom.seed(0)", "N = 1", "value = N * random.random()"], 1, "N = 2", [0, 2, 3]),
+    "no seed": (
+        ["import random\nrng = random.Random()", "value = 0 * rng.random()"],
+        1,
+        "value = int(rng.random())",
+        [2],
+    ),
+    "iterator": (["pairs = zip('ab', 'cd')", "N = 1", "value = N * list(pairs)"], 1, "N = 2", [0, 2, 3]),
+    "list": (["pairs = list(zip('ab', 'cd'))", "N = 1", "value = N * list(pairs)"], 1, "N = 2", [2, 3]),
+    "deleted": (["raw = [1, 2]", "N = 1", "value = N * raw", "del raw"], 1, "N = 2", [0, 2, 4]),
+    "deleted above": (["raw = [1, 2]", "n = len(raw)", "del raw", "N = 1", "value = N * n"], 3, "N = 2", [4, 5]),
+    "override": (["value = 1", "FAST = True", "if FAST:\n    value = 5"], 1, "FAST = False", [0, 2, 3]),
+}
+
+
+@pytest.mark.parametrize("case", EDITED)
+def test_the_order_restores_generators_iterators_and_deleted_variables(cells, case):
+    above, position, edited, expected = EDITED[case]
+    page = [*above, RESULT]
+    first = cells.shell.execution_count
+    run_all(cells, page)
+    page[position] = edited
+    cells.plain(edited, f"c{position}")
+
+    listed = re.findall(r"\d+", cells.plain("%mpreg graph").partition("Run in this order")[2])
+    order = [position if int(number) - first == len(page) else int(number) - first for number in listed]
+    for at in order:
+        cells.plain(page[at], f"c{at}")
+
+    fresh = {}
+    exec("\n".join(page[:-1]), fresh)
+    assert (order, cells.shell.user_ns["result"]) == (expected, repr(fresh["value"]))
+    assert "Run in this order" not in cells.plain("%mpreg graph")
