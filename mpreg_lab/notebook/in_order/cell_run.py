@@ -289,9 +289,13 @@ class CellRun(ObservedRun):
         """
         if fan_out is not None and (run := self._run_with(fan_out)) is not None:
             return run.frame(fan_out)
-        if fan_out is None or (collected := self._collected(fan_out)) is None:
+        if fan_out is None or not (fan_out in self.record.writers or fan_out in self.record.loops):
             return super().frame(fan_out)
         iterations = self.record.loops[self._fan_out(fan_out).name]
+        if iterations.log.inner or iterations.log.combinations is not None:
+            return self._frame_of_sweep(fan_out, iterations.frame())
+        if (collected := self._collected(fan_out)) is None:
+            return iterations.frame()
         steps = iterations.table.names
         table = items_frame(
             iterations, steps, iterations.groups[0].parameters, dict(enumerate(collected[: len(steps)]))
@@ -300,6 +304,17 @@ class CellRun(ObservedRun):
             table = table.reset_index(drop=True).reindex(range(len(collected)))
             table["result"] = collected
         table.index = [f"{fan_out}[{position}]" for position in range(len(collected))]
+        return table.rename_axis("step")
+
+    def _frame_of_sweep(self, variable: str, table: DataFrame) -> DataFrame:
+        """Give the table of nested loops the whole results, if a variable has one for each row."""
+        value = self[variable] if self._has_value(variable) else None
+        if not isinstance(value, list | dict) or len(value) != len(table) or "note" in table.attrs:
+            return table
+        table = table if "result" in table else table.rename(columns={variable: "result"})
+        if "result" not in table or table["result"].dtype.kind not in "iuf":  # The log only describes other values.
+            table["result"] = list(value.values() if isinstance(value, dict) else value)
+        table.index = [f"{variable}[{position}]" for position in range(len(table))]
         return table.rename_axis("step")
 
     def ref(self, name: str) -> Any:

@@ -239,10 +239,18 @@ class ObservedRun(SavedRun):
         """Return a table of the statements and iterations.
 
         Args:
-            fan_out: A variable that a parallel loop fills. The table then has its iterations, with their small results.
-                If it is partial, `attrs["note"]` says what it lacks.
+            fan_out: A variable that a parallel loop fills or assigns. The table then has its iterations, with their
+                small results. If it is partial, `attrs["note"]` says what it lacks.
         """
-        return super().frame() if fan_out is None else self.record.loops[self._fan_out(fan_out).name].frame()
+        if fan_out is None:
+            return super().frame()
+        record = self.record
+        if fan_out not in record.loops and fan_out not in record.steps:
+            # A loop that assigns several variables is named after its code.
+            for sweep in reversed(_sweeps(record).values()):
+                if any(fan_out in item.results for item in sweep.item_table().items):
+                    return sweep.frame()
+        return record.loops[self._fan_out(fan_out).name].frame()
 
     @property
     def _source_text(self) -> str:

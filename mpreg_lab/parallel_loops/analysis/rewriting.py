@@ -269,7 +269,8 @@ class _Rewriter(ast.NodeTransformer):
             return ast.copy_location(ast.For(node.target, _field(number, "stretch"), body, [ast.Continue()]), node)
 
         brief = self._brief_body(original, node)
-        choice = ast.If(_field(number, "is_slow"), [stretch(self.with_callees(node.body))], [stretch(brief)])
+        slow = _noting_assignments(number, self.with_callees(node.body), is_certain=True)
+        choice = ast.If(_field(number, "is_slow"), [stretch(slow)], [stretch(brief)])
         first = _taking_over(number, original) if self._is_function else []
         end = ast.If(_field(number, "has_ended"), [ast.Break()], [])
         loop = ast.While(_call(number, "advance"), [*first, end, choice, ast.Break()], self.with_callees(node.orelse))
@@ -527,6 +528,28 @@ def _site(number: int) -> ast.expr:
 
 def _field(number: int, name: str) -> ast.expr:
     return ast.Attribute(_site(number), name, ast.Load())
+
+
+def _noting_assignments(number: int, block: list[ast.stmt], *, is_certain: bool) -> list[ast.stmt]:
+    """Return a copy of a body that reports the assignments which an iteration may skip.
+
+    The table of a sweep cannot tell otherwise whether `score` is that of the last iteration, or an equal one.
+    """
+    statements: list[ast.stmt] = []
+    for statement in block:
+        # An inner loop has become an `if` that reads the clock.
+        is_loop = isinstance(statement, ast.If) and CLOCK in ast.unparse(statement.test)
+        if isinstance(statement, ast.If | ast.Try | ast.With) and not is_loop:
+            statements.append(branch := copy.copy(statement))
+            for part in {"body", "orelse"}.intersection(branch._fields):
+                setattr(branch, part, _noting_assignments(number, getattr(branch, part), is_certain=False))
+            is_certain &= not any(jumps_in([statement]))
+            continue
+        statements.append(statement)
+        if isinstance(statement, ast.Assign) and not is_certain and (names := bound_by(statement)):
+            texts = [ast.Constant(name) for name in sorted(names)]
+            statements.append(_at(statement, ast.Expr(_call(number, "note_assigned", *texts))))
+    return statements
 
 
 def _call(number: int, method: str, *arguments: ast.expr) -> ast.expr:

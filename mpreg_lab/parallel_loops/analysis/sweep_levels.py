@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import ast
 import builtins
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 
 from mpreg_lab.cells.reading.trees import copied_tree
 
@@ -27,7 +27,7 @@ def place_of_loop(loop: ast.stmt) -> Place:
 
 def sweep_levels(loop: ast.For) -> list[ast.For]:
     """Return a loop, and the loops inside it that vary further parameters."""
-    body = loop.body
+    body = list(opened(loop.body))
     inner = [each for each in body if isinstance(each, ast.For) and any(map(_has_work, each.body))]
     if len(inner) != 1 or inner[0].orelse:
         return [loop]
@@ -37,18 +37,34 @@ def sweep_levels(loop: ast.For) -> list[ast.For]:
     return [loop, *sweep_levels(inner[0])]
 
 
+def opened(body: Sequence[ast.stmt]) -> Iterator[ast.stmt]:
+    """Yield some statements. A `with`, or an `if` without `else`, is followed by those inside it."""
+    for statement in body:
+        yield statement
+        if isinstance(statement, ast.With) or (isinstance(statement, ast.If) and not statement.orelse):
+            yield from opened(statement.body)
+
+
 def containers_in(body: Sequence[ast.stmt]) -> dict[str, ast.expr | None]:
     """Return the containers that some statements fill, each with its key. None: they append."""
     found: dict[str, ast.expr | None] = {}
     for node in (node for statement in body for node in ast.walk(statement)):
         match node:
-            case ast.Call(ast.Attribute(ast.Name(name), "append")):
+            case ast.Call(ast.Attribute(ast.Name(name), "append")) | ast.AugAssign(ast.Name(name), _, ast.List()):
                 found[name] = None
-            case ast.Subscript(ast.Name(name), key, ast.Store()):
+            case ast.Subscript(ast.Name(name) | ast.Attribute(ast.Name(name), "loc" | "at"), key, ast.Store()):
                 found[name] = key
-            case ast.Subscript(ast.Subscript(ast.Name(name), row), column, ast.Store()):
-                found[name] = ast.List([row, column])  # `grid[a][b]` has one key after the other.
+            case ast.Subscript(part, column, ast.Store()) if owner := part_of_variable(part):
+                found[owner[0]] = ast.List([owner[1], column])  # `grid[a][b]` has one key after the other.
     return found
+
+
+def part_of_variable(node: ast.expr) -> tuple[str, ast.expr] | None:
+    """Return the variable and the key in `table[key]` or `table.setdefault(key, ...)`."""
+    match node:
+        case ast.Subscript(ast.Name(name), key) | ast.Call(ast.Attribute(ast.Name(name), "setdefault"), [key, _]):
+            return name, key
+    return None
 
 
 def with_watched_levels(
@@ -76,4 +92,6 @@ def _keeps_no_result(statement: ast.stmt, filled: set[str]) -> bool:
     match statement:
         case ast.Expr(ast.Call(ast.Attribute(_, "append" | "extend"), [value])) | ast.Assign([ast.Subscript()], value):
             return isinstance(value, ast.Name) and value.id in filled
+        case ast.If(_, _, []) | ast.With():  # `opened` yields the statements inside it too.
+            return True
     return isinstance(statement, ast.Expr | ast.Pass | ast.Delete)

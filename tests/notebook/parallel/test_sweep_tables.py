@@ -190,3 +190,91 @@ def test_the_iteration_that_leaves_a_loop_has_its_score(notebook):
     run = run_of(notebook, "workflow", "for n in range(9):\n    score = fit(n)\n    if score > 3:\n        break")
 
     assert run.frame(shown(run)[0])["score"].tolist() == [0, 1, 4]
+
+
+INDEXED = "for i, a in enumerate(A):\n    for j, b in enumerate(B):\n        "
+ORDINARY = {
+    "grid": f"{INDEXED}grid[i, j] = fit(a, b)",
+    "score": f"{NEST}if not is_valid(a, b):\n            continue\n        score = fit(a, b)",
+    "late": f"{NEST}try:\n            late = fit(a, b) // is_valid(a, b)\n        except ArithmeticError: pass",
+    "found": f"{NEST}if (found := fit(a, b)) > best:\n            best = found",
+    "table": f"{NEST}table.setdefault(a, {{}})[b] = fit(a, b)",
+    "loss": f"{NEST}columns['loss'].append(fit(a, b))",
+    "frame": f"{NEST}frame.loc[a, b] = fit(a, b)",
+    "out": f"{NEST}out += [fit(a, b)]",
+    "chosen": "for a in A:\n    if a != 1:\n        for b in B:\n            chosen.append(fit(a, b))",
+}
+REPEATING = """
+import numpy as np, pandas as pd
+A, B = [0, 1, 2], [0, 1, 2, 3]
+def is_valid(a, b): return a != b
+def fit(a, b):
+    slow(1)
+    return 5 + 2 * (a == 2 and b < 2)
+grid, frame = np.zeros((3, 4)), pd.DataFrame(0, A, B)
+out, chosen, table, columns, best, score, late = [], [], {}, {"loss": []}, 0, 5, 5
+"""
+
+
+@pytest.mark.parametrize("way", ["parallel --always", "workflow"])
+@pytest.mark.parametrize("column", ORDINARY)
+def test_scores_are_found_wherever_a_sweep_keeps_them_also_if_they_repeat(notebook, assume, column, way):
+    assume("loops are brief", "loops stay on nodes")
+    cell = ORDINARY[column]
+    expected = plain_scores(REPEATING, cell)
+    if "is_valid" in cell:
+        expected = {(a, b): score for (a, b), score in expected.items() if a != b}
+    notebook.begin(REPEATING)
+
+    run = run_of(notebook, way, cell)
+
+    frame = run.frame(column).rename(columns={"result": column})
+    assert {(row.a, row.b): getattr(row, column) for row in frame.dropna(subset=column).itertuples()} == expected
+
+
+@pytest.mark.parametrize(
+    "cell",
+    [
+        "for a in A:\n    with nullcontext():\n        for b in B:\n            score = fit(a, b)",
+        "for a in A:\n    for b in B[:2]:\n        score = fit(a, b)\n    for b in B[2:]:\n        score = fit(b, a)",
+    ],
+    ids=["with", "two loops"],
+)
+def test_the_last_score_of_an_inner_loop_is_not_the_best_one(notebook, cell):
+    notebook.begin(f"from contextlib import nullcontext\n{REPEATING}\ndef fit(a, b): return slow(a + b)")
+
+    assert "Highest" not in run_of(notebook, "parallel --always", cell).to_html()
+
+
+def test_a_loop_whose_later_executions_stay_in_the_notebook_is_partial(notebook, monkeypatch):
+    monkeypatch.setattr(Planner, "goes_parallel", lambda self, item: self._prepare() and not names["a"])
+    names = notebook.shell.user_ns
+    notebook.begin(REPEATING)
+
+    run = run_of(notebook, "parallel", "a = 0\nwhile a < 3:\n    for b in B:\n        score = slow(a + b)\n    a += 1")
+
+    assert "partial" in run.frame(shown(run)[0]).attrs["note"]
+
+
+def test_a_score_that_is_not_a_number_has_no_column_of_its_own(notebook):
+    notebook.begin()
+
+    run = run_of(notebook, "workflow", "for n in range(3):\n    score = slow(n) if n else float('nan')")
+
+    assert [name for name in run.frame(shown(run)[0]) if "score" in name] == ["score"]
+
+
+@pytest.mark.parametrize("first", [0, 1, 9], ids=["on nodes", "mixed", "in the notebook"])
+@pytest.mark.parametrize("cell", [FORMS[2], FORMS[6], FORMS[9]], ids=["nested", "prepared", "comprehension"])
+def test_the_frame_of_a_list_has_each_result_beside_its_parameters(notebook, monkeypatch, assume, cell, first):
+    assume("loops are brief", "loops stay on nodes")
+    monkeypatch.setattr(Planner, "goes_parallel", lambda self, item: self.done >= first and self._prepare())
+    monkeypatch.setattr("mpreg_lab.parallel_loops.runtime.planning.planner._COMBINATION_S", 0)
+    setup = f"{REPEATING}\ndef fit(a, b): return slow(0) + 10 * a + b"
+    notebook.begin(setup)
+
+    frame = run_of(notebook, "workflow", cell).frame("out")
+
+    assert frame[["a", "b", "result"]].values.tolist() == [
+        [*at, each] for at, each in plain_scores(setup, cell).items()
+    ]

@@ -153,6 +153,16 @@ def test_of_many_items_those_that_failed_run_or_took_longest_come_first(count):
     assert state.retried == [record.table.names.index("raw[20]")]
 
 
+def test_the_band_gives_no_usual_time_that_counts_cached_steps():
+    record = finished(chain({"i": range(60)}))
+    for item in range(40, 60):
+        end(record, f"raw[{item}]", 0.0001, StepStatus.CACHED)
+
+    raw, tidy, _ = table_of(record, 1200)[1].band
+
+    assert (raw.text.partition(",")[0], tidy.text) == ("20 cached", "~20.0 ms each")
+
+
 def test_the_band_counts_the_failures_that_have_no_row():
     record = finished(chain({"i": range(40)}))
     for i in range(25):

@@ -181,7 +181,8 @@ class Site:
         self._rounds = 0
         self._brief_executions = 0
         self._has_stayed = False
-        self._has_run = False
+        self._last_log: LoopLog | None = None
+        """That of the last execution, if it was inside another loop."""
         self._fed: list[Iterable[Any]] = []
         self._earlier_hits = 0
 
@@ -207,6 +208,11 @@ class Site:
         """Return the items of an inner loop of a sweep that runs as it was written."""
         logbooks = self._cell.logbooks
         return logbooks[-1].watch_inner(items, place) if logbooks else items
+
+    def note_assigned(self, *names: str) -> None:
+        """Note that the current iteration has come to an assignment."""
+        if self._loop is not None and self._loop.logbook.is_detailed:
+            self._loop.logbook.assigned.update(names)
 
     # --- statements ---
 
@@ -428,9 +434,12 @@ class Site:
         loop.logbook.has_tasks = bool(written.library_call)
         loop.logbook.has_view = self._cell.on_loop is not None
         if not is_outermost:
-            loop.logbook.log.lacking = "the earlier executions of this loop" if self._has_run else ""
+            if self._last_log is not None:  # A view shows the last one that has used nodes.
+                loop.logbook.log.lacking = "the other executions of this loop"
+                if self._last_log.outer is None:
+                    self._last_log.lacking = loop.logbook.log.lacking
             self._cell.logbooks[-1].adopt(loop.logbook)
-        self._has_run = not is_outermost
+        self._last_log = None if is_outermost else loop.logbook.log
         self._cell.logbooks.append(loop.logbook)
         if written.obstacle is not None:
             loop.stay(written.obstacle)

@@ -46,6 +46,7 @@ class Player:
         reached: The position in its trace up to which plain Python has done what the work has.
         missing: The temporaries that were deleted, because their values have stayed on a node.
         on_row: See `Logbook.note_replayed`. None: inner loops have no rows.
+        sent: The variables that have arrived during the current iteration, in their order.
         has_seeds: Whether the work is known to seed a global generator.
     """
 
@@ -72,7 +73,7 @@ class Player:
         self._warnings: set[str] = set()
         self.has_seeds = False
         self.on_row: Callable[[Place, Collection[str], Sequence[str], bool], None] | None = None
-        self._sent: list[str] = []
+        self.sent: list[str] = []
         self._states: dict[str, Any] = {}
         self._reaches_ahead: Callable[[], None] | None = None
 
@@ -89,7 +90,7 @@ class Player:
         self.has_diverged = False
         self._reaches_ahead = reaches_ahead
         self._states = {}
-        self._sent.clear()
+        self.sent.clear()
         if self.has_seeds:
             self._take_generators()
         try:
@@ -162,7 +163,7 @@ class Player:
     def note_row(self, place: Place, unsent: Collection[str], goes_on: bool) -> None:
         """Begin an iteration of an inner loop, or leave that loop."""
         if self.on_row is not None:
-            self.on_row(place, () if self.has_diverged else unsent, self._sent, goes_on)
+            self.on_row(place, () if self.has_diverged else unsent, self.sent, goes_on)
 
     def check(self, is_suspect: bool, is_outermost: bool) -> None:
         """Leave the path of the work if the last statement has changed what the work below it has read.
@@ -215,8 +216,7 @@ class Player:
     def _apply(self, event: int, value: Any) -> None:
         if event in (_NEEDED, _OTHERS):
             self._namespace.update(value)
-            if self.on_row is not None:
-                self._sent += value
+            self.sent += value
             return
         match event:
             case Event.STDOUT:
@@ -227,6 +227,7 @@ class Player:
                 deliver(value)
             case Event.MISSING:
                 self._namespace.update(value[0])
+                self.sent += value[0]
                 self._forget(value[1])
             case Event.DELETED:
                 for name in value:

@@ -13,6 +13,7 @@ from __future__ import annotations
 import ast
 import linecache
 import math
+from collections import ChainMap
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import CancelledError
 from dataclasses import dataclass
@@ -24,7 +25,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import runtime
 from mpreg_lab.parallel_loops.analysis.division import DividedLoop, LoopPart, lines_in
 from mpreg_lab.parallel_loops.analysis.liveness import bound_by, jumps_in
-from mpreg_lab.parallel_loops.analysis.sweep_levels import Place, place_of_loop, sweep_levels
+from mpreg_lab.parallel_loops.analysis.sweep_levels import Place, opened, place_of_loop, sweep_levels
 from mpreg_lab.parallel_loops.runtime.planning.meter import Stopwatch
 from mpreg_lab.support import remarks
 from mpreg_lab.view.formats.cells import cells_of
@@ -68,6 +69,7 @@ class Logbook:
         variables: Returns those of a `for` statement. None: the loop appends its results to `values`.
 
     Attributes:
+        assigned: Variables that the current iteration is known to have assigned.
         is_detailed: Whether the next stretch in the notebook should have entries.
         is_sweep: Whether it should have them however brief its iterations are, because its cell shows a table of them.
         has_view: Whether its cell has a view.
@@ -85,6 +87,7 @@ class Logbook:
         self._values = values
         self._began_s = runtime.monotonic()
         self._outcomes: Outcomes | None = None
+        self.assigned: set[str] = set()
         self.is_detailed = True
         self.is_sweep = False
         self.has_view = False
@@ -108,6 +111,8 @@ class Logbook:
         self._child: Logbook | None = None
         self._items: list[Any] | None = None
         self._first_sent = 0
+        self._unsent_item: dict[str, Any] = {}
+        """The variables of the inner iteration that is being replayed. The notebook may have earlier values of them."""
 
     @cached_property
     def _levels(self) -> list[ast.For]:
@@ -137,6 +142,12 @@ class Logbook:
     @property
     def _has_room(self) -> bool:
         return len(self.log.iterations) < self._most and (self.log.outer is None or bool(self._room))
+
+    def _present(self) -> Mapping[str, Any]:
+        """Return the variables as plain Python would have them in the current iteration."""
+        assert self._variables is not None
+        variables: Any = self._variables()
+        return ChainMap(self._unsent_item, variables) if self._unsent_item else variables
 
     def _now_s(self) -> float:
         return runtime.monotonic() - self._began_s
@@ -180,7 +191,9 @@ class Logbook:
         if levels := self.inner_levels:
             body = self._levels[self._depth - 1].body
             inner = InnerLoop(variables, self._inner if self._body is None else 1)
-            if is_here and any(jumps_in(body[: body.index(levels[0])])):
+            statements = list(opened(body))
+            above = statements[: statements.index(levels[0])]
+            if is_here and (levels[0] not in body or any(jumps_in(above))):
                 inner.log = LoopLog("", self.log.began_at, status="done")  # It may never begin.
             if self.log.inner is None:
                 self.log.inner = {}
@@ -208,7 +221,7 @@ class Logbook:
         self._child = child
 
     def _new_child(self) -> Logbook:
-        child = Logbook("", self.inner_levels[0], self._variables, [])
+        child = Logbook("", self.inner_levels[0], self._present, [])
         self.adopt(child)
         return child
 
@@ -256,13 +269,12 @@ class Logbook:
         outer = self._around(place)
         if outer is None or outer._variables is None:
             return
-        variables = outer._variables()
+        variables = outer._present()
         child = outer._child
         if child is None:
             child = outer._new_child()
             level = child._node
-            changing = {name for statement in self._node.body for name in bound_by(statement)}
-            if changing.isdisjoint(_names_in(level.iter)):
+            if self._rebound.isdisjoint(_names_in(level.iter)):
                 child._items = listed_items(level.iter, variables, MOST_ENTRIES)
         elif (entry := child.log.iterations.get(child.log.done)) is None:
             child.log.done += 1
@@ -274,13 +286,19 @@ class Logbook:
                     entry.variables |= child._cells({name: variables.get(name) for name in names})
                 else:
                     child.log.lacking = "the variables of inner loops that ran on a node"
-            child.end(stale=stale, is_replayed=True)
+            child.end(stale=stale - child._unsent_item.keys(), is_replayed=True)
         if not goes_on:
             child.log.status = "done"
             return
         child._first_sent = len(sent)
         items = child._items or []
-        child.begin(variables_in(child._node.target, items[child.log.done]) if child.log.done < len(items) else {})
+        own = variables_in(child._node.target, items[child.log.done]) if child.log.done < len(items) else {}
+        child._unsent_item = {name: value for name, value in own.items() if name not in child._rebound}
+        child.begin(own)
+
+    @cached_property
+    def _rebound(self) -> set[str]:
+        return {name for statement in self._node.body for name in bound_by(statement)}
 
     # --- in the notebook ---
 
@@ -331,6 +349,7 @@ class Logbook:
         """Note that the current iteration begins as plain Python."""
         log = self.log
         self._next_to_send = max(self._next_to_send, log.done + 1)
+        self.assigned.clear()
         if self._has_room or log.done in log.iterations:
             cells = self._cells(variables)
             self._await_inner(log.done, cells, is_here=True)
@@ -364,7 +383,7 @@ class Logbook:
         if entry is not None:
             entry.ended_s = self._now_s()
             if self._outcomes is not None and self._variables is not None:
-                entry.results = self._outcomes.read(self._variables(), stale)
+                entry.results = self._outcomes.read(self._present(), stale, self.assigned)
             elif values := values or self._values:
                 entry.results = cells_of("result", values[0] if len(values) == 1 else values)
             elif is_seen:
@@ -373,6 +392,7 @@ class Logbook:
                 self._room.left -= 1
                 took_s = math.inf if is_replayed or entry.started_s is None else entry.ended_s - entry.started_s
                 self._room.brief -= took_s < _BRIEFEST_S
+        self.assigned.clear()
         log.done += self._inner if self._body is None else 1
 
     def withdraw(self, first: int) -> None:

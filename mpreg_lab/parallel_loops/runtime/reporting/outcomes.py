@@ -1,6 +1,7 @@
 """Reads what an iteration has left in the variables, for its row in the tab Results.
 
-This works the same after a replay and after plain Python. It only looks into the containers of Python and NumPy.
+This works the same after a replay and after plain Python. It only looks into the containers of Python, NumPy
+and pandas.
 
 The columns are a guess from the text of the body. They are only shown, and no variable depends on them.
 """
@@ -8,12 +9,13 @@ The columns are a guess from the text of the body. They are only shown, and no v
 from __future__ import annotations
 
 import ast
-from collections.abc import Collection, Mapping, Sequence
+from collections import ChainMap
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression
-from mpreg_lab.parallel_loops.analysis.liveness import bound_by, jumps_in
-from mpreg_lab.parallel_loops.analysis.sweep_levels import containers_in
+from mpreg_lab.parallel_loops.analysis.liveness import bound_by, jumps_in, unconditional_in
+from mpreg_lab.parallel_loops.analysis.sweep_levels import containers_in, part_of_variable
 from mpreg_lab.view.formats.cells import MOST_COLUMNS, MOST_PARTS, cells_of
 from mpreg_lab.workflow.loop_log import Cells
 
@@ -51,12 +53,7 @@ class Outcomes:
 
     def __init__(self, body: list[ast.stmt], variables: Mapping[str, Any]) -> None:
         self._body = body
-        assigned: dict[str, None] = {}
-        for at, statement in enumerate(body):
-            names = bound_by(statement)
-            if isinstance(statement, ast.For):  # The value of its last iteration is no result, unless it is used.
-                names &= {getattr(node, "id", "") for later in body[at + 1 :] for node in ast.walk(later)}
-            assigned.update(dict.fromkeys(sorted(names)))
+        assigned = dict.fromkeys(_results_in(body))
         self._bound = {statement: bound_by(statement) for statement in _statements_in(body)}
         self._jumping = {statement for statement in self._bound if any(jumps_in([statement]))}
         self._changing = {name for statement in body for name in self._bound[statement]}
@@ -66,6 +63,7 @@ class Outcomes:
         # The last lines have the results, and the first ones what leads to them.
         self._assigned = [name for name in assigned if not name.startswith("_")][-MOST_PARTS:]
         self._keys = {name: key for name, key in containers_in(body).items() if name not in assigned}
+        self._lists = {} if self._jumping else _lists_in(body)
         self._lengths: dict[str, int] = {}
         self._earlier: dict[str, tuple[Cells, float | None]] = {}
         self.read(variables)
@@ -83,6 +81,8 @@ class Outcomes:
                 case ast.Try():
                     ways = [statement.body + statement.orelse, *(handler.body for handler in statement.handlers)]
                 case ast.If():
+                    tested = unconditional_in(statement.test)
+                    names.update(each.target.id for each in tested if isinstance(each, ast.NamedExpr))
                     answer = self._conditions[statement].holds(variables) if statement in self._conditions else None
                     ways = [statement.body] * (answer is not False) + [statement.orelse] * (answer is not True)
                 case _ if statement in self._jumping:
@@ -93,13 +93,20 @@ class Outcomes:
                     return names, False
         return names, True
 
-    def read(self, variables: Mapping[str, Any], stale: Collection[str] = ()) -> Cells:
+    def read(self, variables: Mapping[str, Any], stale: Collection[str] = (), assigned: Collection[str] = ()) -> Cells:
         """Return the cells of the iteration that has just ended.
 
         Args:
             stale: The variables whose values have stayed on a node.
+            assigned: Those that it is known to have assigned.
         """
         found: Cells = {}
+        if stale:  # An earlier `j` would find another entry of `grid[i, j]`.
+            variables = ChainMap(dict.fromkeys(stale, _UNKNOWN), variables)  # type: ignore[arg-type]
+        for heading, (name, part) in self._lists.items():
+            values = _entry(variables.get(name), _simple_key(part, variables))
+            if type(values) is list and values:
+                _add(found, heading, cells_of(heading, values[-1]))
         for name, key in self._keys.items():
             value = self._stored(name, key, variables)
             if value is not _UNKNOWN:
@@ -113,7 +120,7 @@ class Outcomes:
             number = value if issubclass(type(value), float) else None
             earlier_cells, earlier_number = self._earlier.get(name, ({}, None))
             # A variable that this iteration may have skipped could have the value of an earlier one.
-            if name in certain or cells != earlier_cells or number is not earlier_number:
+            if name in certain or name in assigned or cells != earlier_cells or number is not earlier_number:
                 _add(found, name, cells)
             self._earlier[name] = cells, number
         return found
@@ -142,12 +149,46 @@ def _entry(container: Any, position: Any) -> Any:
         return _UNKNOWN
     if issubclass(kind, dict) and kind.__module__ in ("builtins", "collections"):
         return container.get(position, _UNKNOWN)
+    if kind.__name__ == "DataFrame" and kind.__module__.startswith("pandas") and type(position) is tuple:
+        try:
+            return container.at[position]
+        except Exception:  # noqa: BLE001  # It has no such cell. The error depends on the kind of index.
+            return _UNKNOWN
     if kind is not list and (kind.__module__, kind.__name__) != ("numpy", "ndarray"):
         return _UNKNOWN
     try:
         return container[position]
     except IndexError, TypeError, ValueError:  # The iteration has not come to that line.
         return _UNKNOWN
+
+
+def _results_in(body: Sequence[ast.stmt], later: Sequence[ast.stmt] = ()) -> Iterator[str]:
+    """Yield the variables that some statements assign. What an inner loop leaves only counts if it is used `later`."""
+    for at, statement in enumerate(body):
+        rest = [*body[at + 1 :], *later]
+        match statement:
+            case ast.AugAssign(ast.Name(), _, ast.List()):  # It appends.
+                pass
+            case ast.For():
+                readers = [each for each in rest if not isinstance(each, ast.For)]
+                used = {getattr(node, "id", "") for each in readers for node in ast.walk(each)}
+                yield from sorted(bound_by(statement) & used)
+            case ast.If() | ast.With() | ast.Try() if any(type(each) is ast.For for each in ast.walk(statement)):
+                handled = [each for handler in getattr(statement, "handlers", ()) for each in handler.body]
+                yield from _results_in([*statement.body, *getattr(statement, "orelse", ()), *handled], rest)
+            case _:
+                yield from sorted(bound_by(statement))
+
+
+def _lists_in(body: Sequence[ast.stmt]) -> dict[str, tuple[str, ast.expr]]:
+    """Return the variable and the key of each `table[key].append(...)` by its heading, except under conditions."""
+    found = {}
+    for statement in body:
+        match statement:
+            case ast.Expr(ast.Call(ast.Attribute(part, "append"))) if owner := part_of_variable(part):
+                name, key = owner
+                found[key.value if isinstance(key, ast.Constant) and type(key.value) is str else name] = owner
+    return found
 
 
 def _statements_in(body: Sequence[ast.stmt]) -> list[ast.stmt]:
@@ -157,7 +198,7 @@ def _statements_in(body: Sequence[ast.stmt]) -> list[ast.stmt]:
 def _add(found: Cells, name: str, cells: Cells) -> None:
     for heading, cell in cells.items():
         # Two dicts can have the same keys.
-        if len(found) < MOST_COLUMNS and found.setdefault(heading, cell) != cell:
+        if len(found) < MOST_COLUMNS and found.setdefault(heading, cell) is not cell and found[heading] != cell:
             found[f"{name}.{heading}"] = cell
 
 

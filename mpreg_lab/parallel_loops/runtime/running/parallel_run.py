@@ -403,6 +403,7 @@ class ParallelRun:
         self._replay_s += ended_s - began_s
         self.reader.end_turn()
         self._replayed += 1
+        self._logbook.assigned.update(self._player.sent)
         self._logbook.end()
         self._unchecked += 1
         if self._overtaken is not None:
