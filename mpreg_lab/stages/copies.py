@@ -6,11 +6,11 @@ import copy
 from collections import deque
 from collections.abc import Iterable, Iterator, MappingView
 from enum import Enum
-from itertools import combinations
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any, cast
 
-from mpreg_lab.cells.reading.objects import is_array, overlap
+from mpreg_lab.cells.reading.objects import is_array
+from mpreg_lab.values.comparing.common_memory import common_memory_in
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS
 from mpreg_lab.values.comparing.object_parts import has_cells, parts_of
 from mpreg_lab.values.comparing.sharing import attached_to, cells_of
@@ -18,9 +18,6 @@ from mpreg_lab.values.copies.class_rules import rules_of
 from mpreg_lab.values.inspection.libraries import is_library, module_of
 from mpreg_lab.values.packing.blame import why_not
 from mpreg_lab.workflow.steps.blocks import Missing
-
-_MOST_VIEWS = 200
-"""Comparing all pairs of more views of one array would take long, so they count as overlapping."""
 
 
 def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
@@ -36,7 +33,7 @@ def why_no_copy(result: Any, inputs: Iterable[object]) -> str:
     parts = list(_parts_in([result]))
     if not all(map(_can_be_made_again, {type(part): part for part in parts if _is_own(part)}.values())):
         return "a result cannot be sent from its node"
-    if _have_views_in_common(filter(is_array, parts)):
+    if common_memory_in(result):
         return "the arrays of a result share their memory"
     # A model of a library is often reported with its score, and hardly ever looked up.
     compared = {id(part) for part in parts if _has_only_identity(part) and (part is result or _is_own(part))}
@@ -119,17 +116,3 @@ def _is_own(value: object) -> bool:
 
 def _has_only_identity(value: object) -> bool:
     return type(value).__eq__ is object.__eq__
-
-
-def _have_views_in_common(arrays: Iterable[Any]) -> bool:
-    by_base: dict[int, list[Any]] = {}
-    for array in arrays:
-        by_base.setdefault(id(array if array.base is None else array.base), []).append(array)
-    for address, views in by_base.items():
-        if len(views) > 1 and any(id(view) == address for view in views):
-            return True
-        # Columns of one array lie within the same bounds, and have no item in common.
-        whole = [view for view in views if view.flags.c_contiguous]
-        if len(whole) > _MOST_VIEWS or any(overlap(*pair) for pair in combinations(whole, 2)):
-            return True
-    return False

@@ -182,7 +182,8 @@ def _lost_changes(observed: Observed, outcome: Outcome) -> LostChanges:
 def observed_in(run: Run, outcome: Outcome, variables: Mapping[str, object]) -> Observed | None:
     """Return the findings of a run that has ended. None: it has none that matter."""
     findings = _findings_in(run)
-    if not any(each.links or may_be_doubted(each, outcome.uses) for found in findings.values() for each in found):
+    every = (each for found in findings.values() for each in found)
+    if not any(each.links or each.common or may_be_doubted(each, outcome.uses) for each in every):
         return None
     return _observed(run, findings, outcome, variables)
 

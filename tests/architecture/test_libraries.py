@@ -29,6 +29,7 @@ MAY_NAME = {
     *(
         "values.copies.class_rules",
         "values.comparing.array_views",
+        "values.comparing.common_memory",
         "values.comparing.object_parts",
         "values.comparing.sharing",
         "engine.calling.step_watch",

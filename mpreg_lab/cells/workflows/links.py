@@ -6,13 +6,14 @@ The result of `both = [train, test]` arrives with copies of its tables. The note
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import islice
 from types import FunctionType
 from typing import Any
 
 from mpreg_lab.cells.reading.objects import is_array, may_change
 from mpreg_lab.values.comparing.array_views import Layout, Memory, view_like
+from mpreg_lab.values.comparing.common_memory import are_joined, views_in
 from mpreg_lab.values.comparing.lasting import LastingFingerprints
 from mpreg_lab.values.comparing.object_parts import Step, is_table, part_at, parts_at, with_part, with_parts
 from mpreg_lab.values.comparing.parts import Parts, global_names
@@ -33,7 +34,7 @@ from mpreg_lab.workflow.model import Ref
 from mpreg_lab.workflow.plan import function_name
 from mpreg_lab.workflow.steps.blocks import UNPACKS, with_globals
 from mpreg_lab.workflow.steps.containers import find
-from mpreg_lab.workflow.steps.findings import SOMEWHERE, Link, Path, Slot
+from mpreg_lab.workflow.steps.findings import SOMEWHERE, CommonMemory, Link, Path, Slot
 
 from .damage import Apart
 from .observed import EARLIER, Observed, Place
@@ -64,6 +65,13 @@ class Links:
         for step, link in observed.links():
             place = observed.result_at(step, link.in_result)
             self._links.setdefault(place.holder[1], []).append((step, link, place))
+        self._common: dict[str, list[tuple[str, CommonMemory, list[Place]]]] = {}
+        """The groups of arrays with common memory in each result, unless they have been joined."""
+        for group in observed.common_memory():
+            for holder in {place.holder[1] for place in group[2]}:
+                self._common.setdefault(holder, []).append(group)
+        self._joined: dict[int, tuple[str, list[Place], list[Any]]] = {}
+        """The step, the places and the new views of each group that variables can reach, by its address."""
         self._with_links = set(self._links)
         self._linked: set[str] = set()
         """The results that share an unchanged object with another value."""
@@ -100,6 +108,8 @@ class Links:
                 if slot in self._values and self._observed.argument(step, slot) is self._observed.variables.get(slot):
                     self._follow_change(step, slot, deleted)
         self._replace_everywhere()
+        for step, places, _ in list(self._joined.values()):
+            self._check_views(step, places)
         return list(self._messages.values())
 
     def _with_original(self, value: Any, path: Path, original: Any) -> Any:
@@ -139,15 +149,12 @@ class Links:
     def _repaired(self, holder: str) -> Any:
         """Return the result of a step or fan-out, with the originals in place of its copies."""
         links = self._links.pop(holder, [])
-        if holder in self._final:
-            value = self._values[self._final[holder]]
-        elif holder in self._others:
-            value = self._others[holder]
-        elif self._is_worth_fetching(holder, has_links=bool(links)):
-            value = self._observed.result_of(holder, self._result_of)
-        else:
+        is_known = holder in self._final or holder in self._others
+        if not (is_known or self._is_worth_fetching(holder, has_links=bool(links) or holder in self._common)):
             raise _NotAvailableError
-        before = value
+        before = value = self._present(holder)
+        for group in self._common.pop(holder, ()):
+            value = self._with_common_memory(value, holder, *group)
         with self._naming_failure(holder, holder):
             value = self._as_passed_on(holder, value)
         for step, link, place in links:
@@ -180,6 +187,41 @@ class Links:
         elif value is not before:
             self._values.update({name: value for name, held in self._values.items() if held is before})
         return value
+
+    def _present(self, holder: str) -> Any:
+        """Return a result, as far as it has been repaired."""
+        if holder in self._final:
+            return self._values[self._final[holder]]
+        return self._others[holder] if holder in self._others else self._observed.result_of(holder, self._result_of)
+
+    def _parts_at(self, places: list[Place]) -> list[Any]:
+        """Return the objects at some places. Raises LookupError if a path is unknown."""
+        if any(place.path is None for place in places):
+            raise LookupError
+        return [part_at(self._present(place.holder[1]), place.path or ()) for place in places]
+
+    def _with_common_memory(self, value: Any, holder: str, step: str, common: CommonMemory, places: list[Place]) -> Any:
+        """Replace the copies of views whose other arrays are in the same result."""
+        with suppress(Exception):  # A result can be gone, and its class may not have kept the part: see `_check_views`.
+            if id(common) not in self._joined:
+                views: list[Any] = []
+                self._joined[id(common)] = step, places, views
+                parts = self._parts_at(places)
+                views += views_in(common, parts[-1], parts[: len(common.views)])
+            for place, view in zip(places, self._joined[id(common)][2], strict=False):
+                if place.holder[1] == holder and part_at(value, place.path or ()) is not view:
+                    value = with_part(value, place.path or (), view)
+        return value
+
+    def _check_views(self, step: str, places: list[Place]) -> None:
+        """Say so if some arrays of one result have stayed apart."""
+        with suppress(Exception):  # As above.
+            if are_joined(self._parts_at(places)):
+                return
+        place = lines_of_step(self._observed.statements_of(step))
+        name, other = (self._observed.name_of(each.holder) for each in (places[0], places[-1]))
+        of_one = f"{place}: the arrays in its result share their memory in Python, but are copies here"
+        self._note(step, name, other, of_one if name == other else copied_view(place, name, other))
 
     def _with_many(self, value: Any, step: str, link: Link, place: Place) -> Any:
         """Replace all copies of a link between two containers."""
@@ -222,7 +264,8 @@ class Links:
     def _may_stay_visible(self, holder: Holder) -> bool:
         """Whether a variable can have a value or a part of it. Other arrays are not fetched for their views."""
         kind, name = holder
-        return kind == "variable" or name in self._observed.uses.variables or name in self._with_links
+        is_linked = name in self._with_links or name in self._linked
+        return kind == "variable" or name in self._observed.uses.variables or is_linked
 
     @contextmanager
     def _naming_failure(self, step: str, holder: str) -> Iterator[None]:

@@ -159,6 +159,7 @@ class LostChanges:
         sources = observed.sources(step, changed.slot)
         entangled = list(self._of_entangled(step, sources))
         yield from entangled
+        yield from self._of_views(step, sources, changed)
         if all(self._names_linked_to(source.holder) <= foreseen for source in sources):
             return  # Each of many lines that fill one dict would follow all its earlier versions.
         affected = self._affected(sources, step, statements[-1].line, changed)
@@ -207,6 +208,27 @@ class LostChanges:
                     ),
                     [source.holder, *others],
                 )
+
+    def _of_views(self, step: str, sources: list[Place], changed: ChangedArgument) -> Iterator[Doubt]:
+        """Find a change after `pair = split()`, whose arrays share their memory, whereas those of its copy do not."""
+        statements = self._observed.statements_of(step)
+        for holder in self._affected(sources, step, statements[-1].line, changed) if self._with_views else ():
+            if (maker := self._with_views.get(holder)) is not None and maker != statements[0].group:
+                groups = [maker, statements[0].group]
+                name = self._observed.name_of(sources[0].holder)
+                text = (
+                    f"{subject_for(statements)} has changed a copy of {name!r}, whose arrays share their memory with "
+                    f"others in Python, but not here. Copy these arrays, {_ELSEWHERE}"
+                )
+                is_declared = any(map(self._uses.is_declared, groups))
+                reason = "its arrays must share their memory"
+                yield Doubt([] if is_declared else groups, f"<views in {holder}>", text, reason, [holder])
+
+    @cached_property
+    def _with_views(self) -> dict[Holder, int | None]:
+        """The results with arrays that share their memory, each with the group that has made it."""
+        observed = self._observed
+        return {each.holder: observed.group_of(step) for step, _, places in observed.common_memory() for each in places}
 
     def _is_shared(self, step: str, slot: int | str) -> bool:
         """Whether another item of a fan-out has the same argument as a step, and its copy."""

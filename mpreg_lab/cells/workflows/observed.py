@@ -13,7 +13,7 @@ from mpreg_lab.workflow.plan import expression_of
 from mpreg_lab.workflow.steps.attributes import look_up
 from mpreg_lab.workflow.steps.blocks import ALIASES, Missing, body_of, variable
 from mpreg_lab.workflow.steps.containers import find
-from mpreg_lab.workflow.steps.findings import OWNER, Findings, Link, Path, Slot
+from mpreg_lab.workflow.steps.findings import OWNER, CommonMemory, Findings, Link, Path, Slot
 from mpreg_lab.workflow.steps.names import line_of
 from mpreg_lab.workflow.steps.wrappers import owner_of
 
@@ -177,6 +177,12 @@ class Observed:
             if step in self._of_blocks:  # It is its part of the block's result, and not a copy of it.
                 links = [link for link in links if link.slot == EARLIER]
             yield from ((step, link) for link in links)
+
+    def common_memory(self) -> Iterator[tuple[str, CommonMemory, list[Place]]]:
+        """Yield each group of arrays that share memory within a result, with its step and the places of its paths."""
+        for step, findings in self.findings.items():
+            for common in (each for found in findings for each in found.common) if step not in self._of_blocks else ():
+                yield step, common, [self.result_at(step, path) for path in common.paths]
 
     def _parameter(self, step: str, slot: Slot) -> str:
         """Return the variable of the notebook that a block or an expression receives in a slot. Empty: unknown."""

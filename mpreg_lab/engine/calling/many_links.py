@@ -8,7 +8,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from mpreg_lab.values.comparing.sharing import all_changing_parts
-from mpreg_lab.workflow.steps.findings import SOMEWHERE, Link, Path, Slot
+from mpreg_lab.workflow.steps.findings import SOMEWHERE, CommonMemory, Link, Path, Slot
 
 MOST_LINKS = 1000
 """Beyond so many in one argument, those between the same two containers become one. So do those of tables."""
@@ -39,6 +39,13 @@ def _last_keys(link: Link) -> tuple[int | str, int | str]:
     assert link.in_result
     assert link.in_argument
     return link.in_result[-1][1], link.in_argument[-1][1]
+
+
+def shortened(common: CommonMemory) -> CommonMemory:
+    """Name only two of many views, without their layouts. That shows whether the notebook has views or copies."""
+    if len(common.views) <= MOST_LINKS:
+        return common
+    return replace(common, views=tuple([(path, None) for path, _ in common.views[:2]]))
 
 
 def unsearched_links(

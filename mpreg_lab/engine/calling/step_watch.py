@@ -34,6 +34,7 @@ from mpreg_lab.engine.tracking.step_files import StepFiles
 from mpreg_lab.step_context import current_step, is_in_step
 from mpreg_lab.types import ATOMS
 from mpreg_lab.values.comparing.array_views import Memory, may_share_memory
+from mpreg_lab.values.comparing.common_memory import common_memory_in
 from mpreg_lab.values.comparing.equal_tables import TableFingerprints
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, only_references
 from mpreg_lab.values.comparing.kept_readings import readings_of
@@ -82,7 +83,7 @@ from .change_check import Change, ChangeCheck
 from .changed_copies import with_earlier_changes
 from .changed_variables import check_within_budget
 from .fresh_generators import end_seeds
-from .many_links import MOST_LINKS, joined_links, unsearched_links
+from .many_links import MOST_LINKS, joined_links, shortened, unsearched_links
 from .ownership import Ownership
 from .seed_watch import SeedWatch
 from .watch import Called, Watch, Work
@@ -313,6 +314,15 @@ class StepWatch(Watch):
         are_copies = check is not None and bool(others) and _has_copied_variables(check, names)
         self._report(tuple(changed), tuple(links), others, are_copies=are_copies)
 
+    def note_views(self, result: Any) -> None:
+        """Report the arrays within a result that share their memory."""
+        if ARGUMENTS not in self._watched or NO_LINKS in self._watched:
+            return
+        with suppress(Exception):  # It runs code of the values' classes.
+            if (common := common_memory_in(result)) and (output := current_output()) is not None:
+                self._ownership.is_linked = True
+                output.add_notice(Findings(common=tuple(map(shortened, common))))
+
     @cached_property
     def _sources(self) -> list[_Source]:
         return [_Source(name, value) for name, value in self._variables.items()]
@@ -349,6 +359,8 @@ def _call_watched(function: Callable[..., Any], watch: StepWatch, /, *args: Any,
     if compare is not None:
         is_held = has_other_holders(result)
         compare(result, is_held)
+    if type(result) not in ATOMS:
+        watch.note_views(result)
     return result
 
 
@@ -389,6 +401,7 @@ async def _await_watched(
     stopwatch.stop()
     if compare is not None:
         compare(result)
+    watch.note_views(result)
     return result
 
 

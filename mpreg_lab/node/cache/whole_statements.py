@@ -57,6 +57,8 @@ def whole_output(of_rest: str, stages: StagesSeen, keywords: Collection[str]) ->
             # Arguments in angle brackets are results of stages, which the whole statement makes itself.
             if not all(str(slot).startswith("<") for slot in slots.difference(known)):
                 return None
+            if findings.common and printed is not of_rest:
+                return None
             links = tuple([each for each in findings.links if each.slot in known])
             changed = tuple([each for each in findings.arguments if each.slot in known])
             kept.append(replace(findings, links=links, arguments=changed))

@@ -12,13 +12,15 @@ from typing import Any, NamedTuple
 from weakref import getweakrefcount
 
 from mpreg_lab.effects import Effects
-from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, view_like
-from mpreg_lab.values.comparing.object_parts import part_at
+from mpreg_lab.values.comparing.array_views import Layout, Memory, may_be_view, may_share_memory, view_like
+from mpreg_lab.values.comparing.common_memory import are_joined, common_memory_in, views_in
+from mpreg_lab.values.comparing.object_parts import part_at, with_part
 from mpreg_lab.values.comparing.snapshots import LEAVES
 from mpreg_lab.values.copies.handles import has_finalizer, is_resource_class
 from mpreg_lab.values.inspection.libraries import imported
 from mpreg_lab.values.packing.pickling import pack_value
 from mpreg_lab.values.unpickling import load_with
+from mpreg_lab.workflow.steps.findings import CommonMemory
 
 from .places import Places
 from .rows import Row, RowReader
@@ -28,6 +30,8 @@ FORMAT = 4
 
 A new field needs a default, because earlier formats are still read. Format 1 is the plain tuple, without a number.
 """
+OF_RESULT = "another result"
+"""Takes the place of the variable that has the whole of a view, if the work has made both."""
 _INLINE_BYTES = 4096
 _FILES = (io.TextIOWrapper, io.BufferedReader, io.BufferedWriter, io.BufferedRandom)
 
@@ -140,6 +144,7 @@ class Packer:
         self.cached_objects: Mapping[int, tuple[str, Any]] = {}
         """See `LateState`."""
         self._copied_views: dict[int, Any] = {}
+        self._has_own_views = False
         self.bound: dict[str, str] = {}
         """What ties the last value to this process: a "finalizer", a "destructor" or a "cached object", with a name."""
 
@@ -154,6 +159,7 @@ class Packer:
         cached_objects = self.cached_objects
         bound = self.bound = {}
         self._copied_views = {}
+        self._has_own_views = False
 
         def number_of(part: Any) -> int | None:
             kind = type(part)
@@ -179,6 +185,10 @@ class Packer:
             return numbers.setdefault(id(part), len(references) - 1)
 
         head, buffers = pack_value((value, functions), _INLINE_BYTES, number_of)
+        if self._has_own_views:
+            references += [
+                ("common", each.views, each.whole, each.size_bytes) for each in common_memory_in(value, numbers)
+            ]
         numpy = imported("numpy")
         # As arrays, they take the fast way of large results.
         wrapped = [bytearray(buffer) if numpy is None else numpy.frombuffer(buffer, "B") for buffer in buffers]
@@ -211,7 +221,10 @@ class Packer:
             return _match(value)
         if kind in _FILES and value.closed and isinstance(value.name, str | bytes):
             return "closed file", value.name, value.mode, getattr(value, "encoding", None)
-        return self._view(value, functions) if may_be_view(value) else None
+        if may_be_view(value) and (view := self._view(value, functions)) is not None:
+            return view
+        self._has_own_views = self._has_own_views or may_share_memory(value)
+        return None
 
     def _view(self, view: Any, functions: list[Any]) -> tuple[Any, ...] | None:
         found = self._memory_of_inputs.around(view) or self._outer.memory.around(view)
@@ -270,6 +283,7 @@ def unpack(
     """
     objects: list[Any] = []
     copies: list[tuple[Any, str]] = []
+    groups: list[CommonMemory] = []
     for kind, *details in packed.references:
         match kind, details:
             case "row", _:
@@ -282,6 +296,8 @@ def unpack(
                 objects.append(copy if view is None else view)
                 if view is None:
                     copies.append((copy, path[0][1]))
+            case "common", _:
+                groups.append(CommonMemory(*details))
             case "function", [code]:
                 objects.append(FunctionType(code, globals_, closure=tuple(CellType() for _ in code.co_freevars)))
             case "match", [pattern, method, *arguments]:
@@ -301,4 +317,20 @@ def unpack(
         for cell, content in zip(function.__closure__ or (), cells, strict=True):
             if content:
                 cell.cell_contents = content[0]
+    for common in groups:
+        value = _with_common_memory(value, common, copies)
     return value, copies
+
+
+def _with_common_memory(value: Any, common: CommonMemory, copies: list[tuple[Any, str]]) -> Any:
+    """Replace the copies of views whose other arrays are in the same value. Add the rest to `copies`."""
+    paths = common.paths
+    if None in paths:
+        raise CannotReturnError("its arrays share their memory")
+    parts = [part_at(value, path or ()) for path in paths]
+    views = views_in(common, parts[-1], parts[: len(common.views)])
+    for path, view in zip(paths, views, strict=False):
+        value = with_part(value, path or (), view)
+    if not are_joined([*views, *parts[len(views) :]]):
+        copies += [(view, OF_RESULT) for view in views]
+    return value

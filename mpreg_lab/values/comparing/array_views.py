@@ -10,8 +10,8 @@ from __future__ import annotations
 import array
 import sys
 from bisect import bisect_left
-from collections.abc import Iterable
-from itertools import accumulate
+from collections.abc import Container, Iterable
+from itertools import accumulate, product
 from typing import Any, NamedTuple
 
 from mpreg_lab.values.copies.class_rules import adapter, package_of
@@ -37,7 +37,7 @@ class Layout(NamedTuple):
     block: int | None = None
 
 
-class _Span(NamedTuple):
+class Span(NamedTuple):
     """The addresses of the first item of an array, of its lowest byte, and of the byte after its highest one."""
 
     address: int
@@ -50,7 +50,7 @@ class Memory:
     """The memory of the arrays, tensors, tables and buffers among some objects."""
 
     def __init__(self, objects: Iterable[Any]) -> None:
-        self._wholes: list[tuple[_Span, Any, int | None]] = []
+        self._wholes: list[tuple[Span, Any, int | None]] = []
         self._buffers: dict[int, Any] = {}
         for whole in objects:
             if type(whole) in CONTAINERS:
@@ -59,7 +59,7 @@ class Memory:
                 self._buffers[id(whole)] = whole
             blocks = _blocks_of(whole)
             for block, data in enumerate(blocks) if blocks else [(None, whole)]:
-                if (span := _span_of(data)) is not None:
+                if (span := span_of(data)) is not None:
                     self._wholes.append((span, whole, block))
         self._wholes.sort(key=lambda entry: entry[0].start)
         self._starts = [span.start for span, _, _ in self._wholes]
@@ -68,14 +68,18 @@ class Memory:
     def __bool__(self) -> bool:
         return bool(self._wholes or self._buffers)
 
-    def around(self, view: Any) -> tuple[Any, Layout | None] | None:
-        """Return the object whose memory a value shares. The layout is None if `view_like` cannot make such a view."""
+    def around(self, view: Any, without: Container[int] = ()) -> tuple[Any, Layout | None] | None:
+        """Return the object whose memory a value shares. The layout is None if `view_like` cannot make such a view.
+
+        Args:
+            without: The addresses of the objects that do not count.
+        """
         if type(view) is memoryview and id(view.obj) in self._buffers:
             return view.obj, None
         for block in _blocks_of(view):
-            if (found := self.around(block)) is not None:
+            if (found := self.around(block, without)) is not None:
                 return found[0], None
-        span = _span_of(view) if may_be_view(view) else None
+        span = span_of(view) if may_be_view(view) else None
         if span is None:
             return None
         is_writable = not _is_array(view) or view.flags.writeable
@@ -85,6 +89,8 @@ class Memory:
         while position >= 0 and self._ends[position] > span.start:
             outer, whole, block = self._wholes[position]
             position -= 1
+            if id(whole) in without:
+                continue
             # With copy-on-write, tables that share data behave as copies. What `to_numpy` returns is read-only.
             if outer.end <= span.start or (block is not None and is_writable and adapter("pandas").copies_on_write()):
                 continue
@@ -92,6 +98,29 @@ class Memory:
                 return whole, Layout(outer.strides, span.address - outer.address, span.strides, is_writable, block)
             found = whole, None
         return found
+
+
+def has_memory(kind: type) -> bool:
+    """Whether `Memory` knows the objects of a class."""
+    classes = (("numpy", "ndarray"), ("torch", "Tensor"), ("pandas", "DataFrame"), ("pandas", "Series"))
+    return kind in _BUFFERS or any(issubclass(kind, getattr(sys.modules.get(of), name, ())) for of, name in classes)
+
+
+def share_items(first: Any, second: Any) -> bool:
+    """Whether two objects with memory have an item in common. NumPy must have been imported."""
+    for one, other in product(_blocks_of(first) or [first], _blocks_of(second) or [second]):
+        own, others = span_of(one), span_of(other)
+        if own is not None and others is not None and own.start < others.end and others.start < own.end:
+            try:
+                if sys.modules["numpy"].shares_memory(_as_array(one), _as_array(other)):
+                    return True
+            except TypeError, RuntimeError:  # NumPy cannot read each tensor.
+                return True
+    return False
+
+
+def _as_array(value: Any) -> Any:
+    return sys.modules["numpy"].asarray(value.detach() if _is_tensor(value) else value)
 
 
 def may_share_memory(value: Any) -> bool:
@@ -112,7 +141,7 @@ def view_like(copy: Any, whole: Any, layout: Layout) -> Any | None:
     """Return the view of an object that a copy stands for. None: its layout or its data is different."""
     try:
         data = whole if layout.block is None else _blocks_of(whole)[layout.block]
-        span = _span_of(data)
+        span = span_of(data)
         if span is None or not _are_alike(span.strides, layout.whole_strides, getattr(data, "shape", (2,))):
             return None
         view = _tensor_view(copy, data, layout) if _is_tensor(copy) else _array_view(copy, data, layout)
@@ -128,7 +157,7 @@ def _are_alike(first: tuple[int, ...], second: tuple[int, ...], shape: tuple[int
 
 def _array_view(copy: Any, whole: Any, layout: Layout) -> Any:
     numpy = sys.modules["numpy"]
-    whole = numpy.asarray(whole.detach() if _is_tensor(whole) else whole)
+    whole = _as_array(whole)
     dense = whole if whole.flags.c_contiguous else whole.T
     view = numpy.ndarray(copy.shape, copy.dtype, dense, layout.offset, layout.strides)
     if not layout.is_writable:
@@ -152,7 +181,7 @@ def _bytes_of(view: Any) -> Any:
     return view.tobytes()
 
 
-def _span_of(value: Any) -> _Span | None:
+def span_of(value: Any) -> Span | None:
     """Return None for an object without items, and for one that is no array."""
     if type(value) in _BUFFERS and (numpy := imported("numpy")) is not None:
         try:
@@ -173,7 +202,7 @@ def _span_of(value: Any) -> _Span | None:
         return None
     extents = [(length - 1) * stride for length, stride in zip(value.shape, strides, strict=True)]
     start = address + sum(extent for extent in extents if extent < 0)
-    return _Span(address, start, address + sum(extent for extent in extents if extent > 0) + item_bytes, strides)
+    return Span(address, start, address + sum(extent for extent in extents if extent > 0) + item_bytes, strides)
 
 
 def _blocks_of(value: Any) -> list[Any]:

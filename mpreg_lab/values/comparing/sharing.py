@@ -259,7 +259,7 @@ class Search:
                 continue
             seen[address] = current
             for step, part in _searched_parts(current, with_cells=self._with_cells, most=_MOST_OBJECTS):
-                todo.append((part, (*path, step) if path is not None and _can_be_reported(step) else None))
+                todo.append((part, (*path, step) if path is not None and can_be_reported(step) else None))
                 room -= 1
                 if room <= 0:
                     self.is_cut = True
@@ -285,7 +285,7 @@ def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[t
     return parts_of(value, with_attributes=not is_drawing(kind))
 
 
-def _can_be_reported(step: Step) -> bool:
+def can_be_reported(step: Step) -> bool:
     """Whether findings can have a step, and `with_part` can take it."""
     how, key = step
     return how in ("item", "attribute", "cell") and (type(key) is int or (type(key) is str and key.isprintable()))

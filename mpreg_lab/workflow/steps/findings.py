@@ -39,6 +39,7 @@ Path = tuple[tuple[Literal["item", "attribute", "cell"], int | str], ...]
 """The way from a value to one of its parts."""
 SOMEWHERE: Path = (("cell", -1),)
 """The end of a path that stands for unknown places in a value."""
+_Layout = tuple[tuple[int, ...], int, tuple[int, ...], bool, int | None]
 
 
 class ChangedArgument(msgspec.Struct, frozen=True, array_like=True):
@@ -76,8 +77,27 @@ class Link(msgspec.Struct, frozen=True, array_like=True):
     in_argument: Path | None
     is_view: bool = False
     is_entangled: bool = False
-    layout: tuple[tuple[int, ...], int, tuple[int, ...], bool, int | None] | None = None
+    layout: _Layout | None = None
     more: tuple[tuple[int | str, int | str], ...] = ()
+
+
+class CommonMemory(msgspec.Struct, frozen=True, array_like=True):
+    """Arrays within the result of a step that share their memory. Paths and layouts are as in `Link`.
+
+    Attributes:
+        views: The path and the layout of each view.
+        whole: The path of the object of which they are views.
+        size_bytes: The size of their memory, if the result has no such object. Otherwise, 0.
+    """
+
+    views: tuple[tuple[Path | None, _Layout | None], ...]
+    whole: Path | None
+    size_bytes: int = 0
+
+    @property
+    def paths(self) -> list[Path | None]:
+        """Those of the views, and then that of the whole if there is one."""
+        return [path for path, _ in self.views] + ([] if self.size_bytes else [self.whole])
 
 
 class StampedFile(msgspec.Struct, frozen=True, array_like=True):
@@ -120,6 +140,7 @@ class Findings(msgspec.Struct, frozen=True, omit_defaults=True):
     states: tuple[tuple[str, bytes], ...] = ()
     doubts: tuple[Notice, ...] = ()
     drawn: tuple[str, ...] = ()
+    common: tuple[CommonMemory, ...] = ()
 
     def without_function(self) -> Findings:
         """Return them for a step whose function was sent as its first argument, with the positions of the cell."""

@@ -16,6 +16,7 @@ from mpreg_lab.parallel_loops.analysis.rewriting import LineNumber
 from mpreg_lab.parallel_loops.reasons import Cause, Reason
 from mpreg_lab.parallel_loops.runtime.options import CellOptions
 from mpreg_lab.parallel_loops.runtime.planning import history
+from mpreg_lab.parallel_loops.worker.results import OF_RESULT
 from mpreg_lab.support import remarks
 from mpreg_lab.values.comparing.reached_variables import is_variable_name, shown_name
 
@@ -119,6 +120,8 @@ def not_repeated(line: int, reason: Reason, why: str, options: CellOptions) -> R
 def copied_view(variable: str) -> Reason:
     """Return the reason for a result that would not share its memory with a variable, an item or an argument."""
     whole = repr(shown_name(variable)) if variable.isidentifier() or is_variable_name(variable) else "an argument"
+    if variable == OF_RESULT:
+        whole = variable
     return Reason(0, f"has a result that is a view of {whole}, and a node can only return a copy", Cause.RESULT)
 
 
