@@ -134,6 +134,14 @@ class Statement:
         """Its syntax tree, without options."""
         return self.written.node
 
+    @property
+    def assigned(self) -> list[str]:
+        """The variables of its assignments, also in an `if` or `try`. Those of a loop are rarely used below."""
+        if isinstance(self.node, ast.Assign | ast.AnnAssign):
+            return list(filter(str.isidentifier, self.effects.assigns))
+        names = {name for each in _assignments_in(self.node) for name in _stored_by(each)}
+        return [name for name in self.effects.assigns if name in names]
+
     def uses_result(self, part: ast.AST) -> bool:
         """Whether a part of it reads a variable that a step has assigned."""
         return any(self.inputs.get(name.id) for name in free_names(part))
@@ -457,8 +465,8 @@ class Flow:
             self._run_here(statement, "changes a setting", is_alone=of_messages)
         if Act.NEEDS_FRONTEND in statement.effects.own_acts:
             self._run_here(statement, "needs the notebook itself", is_alone=True)
-        if self.rules.assigns and isinstance(statement.node, ast.Assign) and not statement.written.options:
-            for name in filter(str.isidentifier, statement.effects.assigns):
+        if self.rules.assigns and not statement.written.options:
+            for name in statement.assigned:
                 if has(self._reader.variable(name), Trait.LOCAL) and self._is_for_later_cells(name, statement):
                     self._run_here(statement, f"makes {name!r}, which a node cannot send back", is_alone=True)
         for name, version in statement.inputs.items():
@@ -623,9 +631,12 @@ class Flow:
         """Whether a variable outlasts the cell, and the notebook can run the lines that use it."""
         later = [each.node for each in self._written[statement.position + 1 :]]
         uses = {ast.unparse(node) for node in later if name in names_in(node)}
-        match statement.node:
-            case ast.Assign(value=ast.Call(ast.Name(made) | ast.Attribute(attr=made))) if conventions.connects(made):
-                return not uses or not any(".close()" in ast.unparse(node) for node in later)
+        if not isinstance(statement.node, ast.Assign) and name in _ended_by(statement.node):
+            return False
+        for assignment in [each for each in _assignments_in(statement.node) if name in _stored_by(each)]:
+            match assignment.value:
+                case ast.Call(ast.Name(made) | ast.Attribute(attr=made)) if conventions.connects(made):
+                    return not uses or not any(".close()" in ast.unparse(node) for node in later)
         if uses <= {name, f"print({name})", f"type({name})"}:
             return True
         has_options = any(each.options for each in self._written if name in names_in(each.node))
@@ -633,17 +644,15 @@ class Flow:
 
     def is_temporary(self, name: str, statement: Statement) -> bool:
         """Whether the rest of the cell closes, deletes or replaces a variable."""
-        return self._last_ends.get(name, -1) > statement.position
+        is_closed = not isinstance(statement.node, ast.Assign) and name in _ended_by(statement.node)
+        return is_closed or self._last_ends.get(name, -1) > statement.position
 
     @cached_property
     def _last_ends(self) -> dict[str, int]:
         """The position of the last statement that closes, deletes or replaces each variable."""
-        found = {}
+        found: dict[str, int] = {}
         for position, each in enumerate(self._written):
-            for node in ast.walk(each.node):
-                match node:
-                    case ast.Attribute(ast.Name(name), "close" | "shutdown") | ast.withitem(ast.Name(name)):
-                        found[name] = position
+            found |= dict.fromkeys(_ended_by(each.node), position)
             found |= {name.id: position for name in getattr(each.node, "targets", ()) if isinstance(name, ast.Name)}
         return found
 
@@ -928,6 +937,27 @@ class Flow:
         if name not in self.made_here or maker is not None:
             return False
         return name not in self.namespace or not isinstance(self.made_here[name].node, ast.Import | ast.ImportFrom)
+
+
+def _assignments_in(node: ast.AST) -> Iterator[ast.Assign | ast.AnnAssign]:
+    """Yield an assignment, or those in the branches of a statement."""
+    if isinstance(node, ast.Assign | ast.AnnAssign):
+        yield node
+    elif isinstance(node, ast.If | ast.Try | ast.TryStar | ast.ExceptHandler | ast.Match | ast.match_case):
+        for inner in ast.iter_child_nodes(node):
+            yield from _assignments_in(inner)
+
+
+def _stored_by(node: ast.AST) -> set[str]:
+    return {each.id for each in ast.walk(node) if isinstance(each, ast.Name) and isinstance(each.ctx, ast.Store)}
+
+
+def _ended_by(statement: ast.stmt) -> Iterator[str]:
+    """Yield the variables whose values a statement closes."""
+    for node in ast.walk(statement):
+        match node:
+            case ast.Attribute(ast.Name(name), "close" | "shutdown") | ast.withitem(ast.Name(name)):
+                yield name
 
 
 def _is_async(function: object) -> bool:

@@ -312,7 +312,7 @@ def uses_of(
             only_saves_figure=_only_saves_figure(statement),
             has_local_items=statement.written.is_fan_out and bool(statement.effects.local),
             is_assignment=isinstance(statement.node, ast.Assign) and not statement.changed,
-            lasting=frozenset(name for name in _assigned(statement) if not flow.is_temporary(name, statement)),
+            lasting=frozenset(name for name in statement.assigned if not flow.is_temporary(name, statement)),
             accumulates=accumulates(statement),
             given_files=statement.effects.given_files,
         )
@@ -336,9 +336,8 @@ def uses_of(
 
 
 def _assigned(statement: Statement) -> list[str]:
-    """Return the variables of an assignment. Those of other statements, such as loops, are rarely used below them."""
-    is_assignment = isinstance(statement.node, ast.Assign | ast.AnnAssign)
-    return [name for name in statement.effects.assigns if is_assignment and name.isidentifier()]
+    """Return the variables of a statement that is an assignment."""
+    return statement.assigned if isinstance(statement.node, ast.Assign | ast.AnnAssign) else []
 
 
 def _opaque_statements(flow: Flow, namespace: Mapping[str, object]) -> set[Statement]:
