@@ -333,6 +333,8 @@ class Splitter:
         calls = [call for line in self._cell.lines.values() for call in line.local_calls]
         staying = [call for call in calls if not any(_overlap(call, loop) for loop in loops)]
         is_overtaken = may_be_overtaken(verdict.statement, flow, staying, plan.variables)
+        # The notebook could only make the calls after all steps, and so after another seed.
+        is_overtaken |= any(Act.SEEDS in each.effects.own_acts for each in flow.steps)
         if not self._can_continue or is_overtaken or not self._has_watched_argument(plan):
             raise StaysWhole(Reason(Cause.MAY_DRAW))
 

@@ -22,10 +22,12 @@ from mpreg_lab.values.comparing.sharing import (
     UNSEARCHED,
     Search,
     all_changing_parts,
+    axes_of,
     can_be_in_cells,
     figure_of,
     occurrences_in,
     places_in,
+    renamed_axes,
     shared_parts,
 )
 from mpreg_lab.values.inspection.bytecode import mentions
@@ -402,7 +404,7 @@ class Links:
         if self._values[name] is old:
             return
         is_inside = any(changed.is_inside or changed.may_be_inside for changed in changes if changed.slot == name)
-        apart: dict[str, bool] = {}
+        apart = dict.fromkeys(self._with_old_axes(name, deleted), True)
         for other, value in self._others_of_notebook(deleted):
             search = Search(value, places, with_cells=can_be_in_cells(places))
             found = {id(part): places[id(part)] for part, _ in search.shared()}
@@ -422,6 +424,16 @@ class Links:
                 "would change too. Run the line in a plain cell",
                 misses_change=misses_change,
             )
+
+    def _with_old_axes(self, name: str, deleted: Collection[str]) -> Iterator[str]:
+        """Yield the variables that keep the old names of an index which a step has renamed in its copy of another."""
+        variables = self._observed.variables
+        renamed = renamed_axes(variables[name], self._values[name])
+        for other, old in list(variables.items()) if renamed else ():
+            shared, new = renamed.intersection(map(id, axes_of(old))), self._values.get(other, old)
+            is_visible = is_users_variable(other) and other not in deleted
+            if is_visible and axes_of(new) and shared - renamed_axes(old, new):
+                yield other
 
     def _keep_parts(self, name: str, places: list[tuple[Any, Path | None]], *, is_inside: bool) -> bool:
         """Like `_keep_part`, for many. `is_inside` says whether the step has changed any part."""

@@ -205,6 +205,19 @@ def cells_of(table: Any) -> list[Any] | None:
     return [cell for column in columns for cell in column if type(cell) not in LEAVES]
 
 
+def axes_of(value: Any) -> list[Any]:
+    """Return the indexes of a table, or an index itself. Others can have the same ones, whose names can change."""
+    if is_table(value):
+        return list(value.axes)
+    return [value] if issubclass(type(value), getattr(imported("pandas"), "Index", ())) else []
+
+
+def renamed_axes(old: Any, new: Any) -> set[int]:
+    """Return the addresses of the indexes of a value that its changed copy has under other names."""
+    pairs = zip(axes_of(old), axes_of(new), strict=False)
+    return {id(before) for before, after in pairs if before.names != after.names and before.equals(after)}
+
+
 def attached_to(table: Any) -> dict[str, Any]:
     """Return what the user has attached to a table or a column, as in `table.name = "sales"`. Pickle omits that."""
     kind = type(table)
