@@ -31,14 +31,23 @@ def attach_functions(values: dict[str, Any], uses: Uses, notebook: dict[str, Any
     """Replace the functions in the final values of a cell. Return each variable that still holds one."""
     attached: dict[FunctionType, FunctionType] = {}
     searches = any(use.defines_functions for use in uses.statements)
+    unknown = set()
     for name, value in values.items():
-        with suppress(Exception):  # It runs code of the values' classes.
+        try:
             is_searched = searches and type(value) is not FunctionType
             for part, path in list(occurrences_in(value)) if is_searched else [(value, ())]:
                 if path is not None and _is_of_step(part, notebook) and _reads(part) <= values.keys() | notebook.keys():
                     values[name] = with_part(values[name], path, attached.setdefault(part, _attached(part, notebook)))
+        except Exception:  # noqa: BLE001  # It runs code of the values' classes.
+            unknown.add(name)
     found = []
     for use in uses.statements:
+        for name in sorted(use.outputs.keys() & unknown) if use.defines_functions else ():
+            text = (
+                f"line {use.line}: {name!r} cannot be examined, so a function in it may not see later changes of "
+                "variables. Run the line in a plain cell"
+            )
+            found.append(Apart(use.line, text))
         for name in sorted(use.outputs.keys() & values.keys()) if use.late_bound else ():
             functions = _functions_inside(values[name], notebook)
             if read := [each for function in functions for each in _reads(function) & use.late_bound]:
@@ -65,8 +74,12 @@ def with_original_functions(notebook: dict[str, Any], hidden: Collection[str], r
             originals[id(copy)] = named if _is_copy_of(copy, named) and not _reads_any(copy, hidden) else copy
         return originals[id(copy)]
 
-    with suppress(Exception):  # It runs code of the values' classes. A copy still computes the same.
-        for part, path in list(occurrences_in(result)):
+    places = []
+    with suppress(Exception):  # It runs code of the values' classes. One that raises must not hide the other parts.
+        for place in occurrences_in(result):
+            places.append(place)
+    for part, path in places:
+        with suppress(Exception):
             if type(part) is partial:
                 keywords = {name: original_of(each) for name, each in part.keywords.items()}
                 attributes = named_parts(part) or None

@@ -54,8 +54,11 @@ def _searched_by(function: Any) -> Iterator[tuple[str, Any]]:
     """Yield the collections in variables in which the code of a function looks for something that it was given."""
     try:
         references = Parts(only_code).add("", function).references
-    except Exception:  # noqa: BLE001  # It reads objects of the user.
-        return
+    except Exception as error:  # It reads objects of the user.
+        raise RunError(
+            f"{name_of(function)}() gets copies of objects that are only equal to themselves, and may look for them "
+            f"in its variables, but examining these has raised {type(error).__name__}. Pass a name or an index"
+        ) from error
     for each in references:
         for path, kinds in _searched_in(each.__code__) if type(each) is FunctionType else ():
             names = each.__code__.co_freevars

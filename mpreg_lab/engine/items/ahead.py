@@ -21,6 +21,9 @@ from .watch import SourceWatch
 
 TIED = "gives its items an iterator that it reads too"
 _END: Any = object()
+_COLLECTIONS: tuple[Iterable[Any], ...] = ([], (), set(), {}, {}.values(), {}.items())
+_OF_COLLECTIONS = frozenset(type(iter(each)) for each in _COLLECTIONS)
+"""These iterators run no code, whatever their items are."""
 
 
 class ReadAhead:
@@ -66,7 +69,9 @@ class ReadAhead:
                 return iterator
             source = ItemSource(iterator, reach)
             self._watch(source)
-        except Exception:  # noqa: BLE001  # Looking at values runs code of their classes. The copies still work.
+        except Exception as error:  # noqa: BLE001  # Looking at values runs code of their classes.
+            if type(iterator) not in _OF_COLLECTIONS:
+                self.obstacle = self.obstacle or f"cannot be examined ({type(error).__name__})"
             return iterator
         if not self._is_judged:
             self._sources.append(source)

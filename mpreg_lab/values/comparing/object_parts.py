@@ -194,7 +194,12 @@ def with_part(value: Any, path: Path, part: Any) -> Any:
         items[key] = new
         return tuple.__new__(type(value), items)
     else:
-        value[key] = new
+        try:
+            value[key] = new
+        except Exception:  # A frozen dict refuses even the original of its own item.
+            if not isinstance(value, dict):
+                raise
+            dict.__setitem__(value, key, new)
     return value
 
 
