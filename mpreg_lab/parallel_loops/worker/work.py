@@ -36,7 +36,7 @@ from mpreg_lab.workflow.steps.masking import Mask
 
 from .checkpoints import Checkpoints
 from .claims import Claims
-from .handlers import MOST_EVENTS, handled_errors, has_handler
+from .handlers import MOST_EVENTS, handled_errors, has_handler, missing_names
 from .journal import Use
 from .late_state import LateState
 from .loaded import LoadedWork, running
@@ -221,6 +221,8 @@ class _Running:
         self._optional: list[int] = []
         self._changed: list[tuple[str, str]] = []
         self._handled: list[str] = []
+        self._missing: dict[tuple[str, str], int] = {}
+        """The first iteration that has handled each kind of error for a missing name, with the missing module."""
         self._work_s = 0.0
         self._cpu_s = 0.0
         self._times_s: list[float] = []
@@ -289,6 +291,7 @@ class _Running:
             self._changed += self._seeds.changes()
             self._changed += [(name, "sent") for name in recorder.changed]
         self._changed += [(name, "handled") for name in self._handled[-1:]]
+        self._changed += [(f"{at} {kind} {module}", "missing") for (kind, module), at in self._missing.items()]
         self._changed += [(name, "input") for name in changes_of_inputs()]
         for name in sorted(self._own_items.changed()):
             self._changed.append((name, "own item"))
@@ -350,14 +353,20 @@ class _Running:
     def _first_iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
         __tracebackhide__ = True
         self._loaded.has_begun = True
-        check = self._loaded.check
-        codes = [] if check is None else [function.__code__ for function in check.own_functions]
-        # A cached iteration cannot be tried again in the notebook, and the loop's own handlers are in the trace.
-        codes = [code for code in codes if code is not self._work.__code__]
-        if current_ledgers() or sys.gettrace() is not None or not any(map(has_handler, codes)):
+        if sys.gettrace() is not None or not self._may_hide_errors():
             return self._iteration(inputs, places)
         with handled_errors(MOST_EVENTS) as self._handled:
             return self._iteration(inputs, places)
+
+    def _may_hide_errors(self) -> bool:
+        check = self._loaded.check
+        codes = [] if check is None else [function.__code__ for function in check.own_functions]
+        # A cached iteration cannot be tried again in the notebook, and the loop's own handlers are in the trace.
+        return not current_ledgers() and any(has_handler(code) for code in codes if code is not self._work.__code__)
+
+    def _note_missing(self, error: BaseException) -> None:
+        module = error.name if type(error) is ModuleNotFoundError else ""
+        self._missing.setdefault((type(error).__name__, module or ""), len(self._traces))
 
     def _iteration(self, inputs: dict[str, Any], places: Places | None) -> BaseException | None:
         __tracebackhide__ = True
@@ -383,6 +392,8 @@ class _Running:
         printed = current_output()
         with ExitStack() as stack:
             stack.enter_context(self._seeds.watching())
+            if not program.is_here and self._may_hide_errors():
+                stack.enter_context(missing_names(self._note_missing))
             if checkpoints is not None:
                 stack.callback(checkpoints.close)
             if self._loaded.check is not None and self._loaded.late_state is not None:

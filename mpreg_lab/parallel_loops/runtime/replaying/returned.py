@@ -8,8 +8,10 @@ iteration was in its way.
 from __future__ import annotations
 
 import re
+import sys
 from collections.abc import Iterable
 from dataclasses import dataclass
+from importlib.util import find_spec
 from typing import Any
 
 from mpreg_lab.effects import Deed, Effect, Effects
@@ -46,6 +48,7 @@ class Returned:
         failure: The exception of a batch that has no result, if it is the first in that.
         refusal: Why a node has left it to the notebook.
         handled: The name of an exception that a function of the user has handled in it. Empty: none is known.
+        has_missed_name: Whether that was for a missing variable, or for a module that the notebook has.
         viewed: The variable of which its result would be a view in Python, but is a copy. Empty: none.
         unsendable: Why it has no trace, although it has run.
         is_left_out: Whether its batch has ended before it.
@@ -61,6 +64,7 @@ class Returned:
     work_s: float = 0.0
     is_left_out: bool = False
     handled: str = ""
+    has_missed_name: bool = False
     viewed: str = ""
 
     @property
@@ -113,7 +117,7 @@ class Returned:
         """Whether the notebook runs it, to find out if plain Python has the error that it has handled."""
         if not self.handled or self.trace is None or self.error is not None or self.irreversible:
             return False
-        return self._can_run_twice(prepared) and self.work_s < _BRIEF_HANDLED_S
+        return self._can_run_twice(prepared) and (self.has_missed_name or self.work_s < _BRIEF_HANDLED_S)
 
     def _can_run_twice(self, prepared: Prepared) -> bool:
         # What the first try has left on the disk could hide the error behind another one.
@@ -176,6 +180,10 @@ def iterations_of(
         if kind == "handled":
             found[0].handled = text
             found[0].work_s = result.times_s[0]
+        elif kind == "missing":
+            position, name, module = text.split(" ", 2)
+            if not module or module in sys.modules or ("." not in module and find_spec(module) is not None):
+                found[int(position)].handled, found[int(position)].has_missed_name = name, True
         elif kind in ("refused", "shared"):
             last.refusal = Reason(0, text, Cause.FILES if kind == "shared" else Cause.CLUSTER)
             last.trace = last.unsendable = None
