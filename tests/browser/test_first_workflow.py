@@ -114,8 +114,8 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     lab.open("first.ipynb", NOTEBOOK)
     start_like_a_reader(lab, [cell.cell_type for cell in CELLS].index("code"))
     expect(lab.output(PARALLEL)).not_to_contain_text("depth 10:")  # The saved output is removed first.
-    expect(lab.output(PARALLEL)).to_contain_text("depth 10:", timeout=2 * lab.wait_ms)
     lab.finished()
+    lab.cell(PARALLEL).scroll_into_view_if_needed()
     view = lab.output(WORKFLOW).locator(".mpreg-run")
 
     expect(lab.output(PARALLEL)).to_contain_text(re.compile(r"depth +1:.*depth +2:.*depth 10:", re.DOTALL))
