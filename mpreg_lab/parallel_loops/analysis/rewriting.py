@@ -269,7 +269,7 @@ class _Rewriter(ast.NodeTransformer):
             return ast.copy_location(ast.For(node.target, _field(number, "stretch"), body, [ast.Continue()]), node)
 
         brief = self._brief_body(original, node)
-        slow = _noting_assignments(number, self.with_callees(node.body), is_certain=True)
+        slow = noting_assignments(self.with_callees(node.body), partial(_field, number, "note_assigned"))
         choice = ast.If(_field(number, "is_slow"), [stretch(slow)], [stretch(brief)])
         first = _taking_over(number, original) if self._is_function else []
         end = ast.If(_field(number, "has_ended"), [ast.Break()], [])
@@ -530,8 +530,10 @@ def _field(number: int, name: str) -> ast.expr:
     return ast.Attribute(_site(number), name, ast.Load())
 
 
-def _noting_assignments(number: int, block: list[ast.stmt], *, is_certain: bool) -> list[ast.stmt]:
-    """Return a copy of a body that reports the assignments which an iteration may skip.
+def noting_assignments(
+    block: list[ast.stmt], note: Callable[[], ast.expr], *, is_certain: bool = True
+) -> list[ast.stmt]:
+    """Return a copy of a body that calls `note(*names)` after the assignments which an iteration may skip.
 
     The table of a sweep cannot tell otherwise whether `score` is that of the last iteration, or an equal one.
     """
@@ -542,13 +544,13 @@ def _noting_assignments(number: int, block: list[ast.stmt], *, is_certain: bool)
         if isinstance(statement, ast.If | ast.Try | ast.With) and not is_loop:
             statements.append(branch := copy.copy(statement))
             for part in {"body", "orelse"}.intersection(branch._fields):
-                setattr(branch, part, _noting_assignments(number, getattr(branch, part), is_certain=False))
+                setattr(branch, part, noting_assignments(getattr(branch, part), note, is_certain=False))
             is_certain &= not any(jumps_in([statement]))
             continue
         statements.append(statement)
         if isinstance(statement, ast.Assign) and not is_certain and (names := bound_by(statement)):
-            texts = [ast.Constant(name) for name in sorted(names)]
-            statements.append(_at(statement, ast.Expr(_call(number, "note_assigned", *texts))))
+            texts: list[ast.expr] = [ast.Constant(name) for name in sorted(names)]
+            statements.append(_at(statement, ast.Expr(ast.Call(note(), texts, []))))
     return statements
 
 

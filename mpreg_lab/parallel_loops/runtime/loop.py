@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Any
 from mpreg_lab import runtime
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.parallel_loops.analysis.compiling import Origin, compile_expression, compile_plain, compile_unpacking
-from mpreg_lab.parallel_loops.analysis.rewriting import ADD
+from mpreg_lab.parallel_loops.analysis.rewriting import ADD, noting_assignments
 from mpreg_lab.parallel_loops.analysis.sweep_levels import with_watched_levels
 from mpreg_lab.parallel_loops.reasons import Cause, Reason, unreadable
 from mpreg_lab.parallel_loops.runtime.planning.budget import Budget
@@ -60,7 +60,7 @@ _FEWEST_STRETCHES = 32
 _MOST_LOGGED_IN_VAIN = 200
 """Only a loop that uses nodes shows its log. One that is not prepared after so many brief iterations rarely does."""
 _END: Any = object()
-_WATCH = "<watch>"
+_WATCH, _NOTE = "<watch>", "<note>"
 
 
 @dataclass
@@ -383,8 +383,9 @@ class LoopExecution:
                 )
             if levels := self.logbook.inner_levels:
                 statements = with_watched_levels(statements, levels, partial(ast.Name, _WATCH, ast.Load()))
-            code = compile_plain(statements, [_WATCH] if levels else [], self._origin, is_comprehension=False)
-            return FunctionType(code, self._variables, argdefs=(self.logbook.watch_inner,) if levels else None)
+            statements = noting_assignments(statements, partial(ast.Name, _NOTE, ast.Load()))
+            code = compile_plain(statements, [_WATCH, _NOTE], self._origin, is_comprehension=False)
+            return FunctionType(code, self._variables, argdefs=(self.logbook.watch_inner, self.logbook.note_assigned))
 
         def body(variables: Mapping[str, Any]) -> Callable[[], object]:
             if private is not None:

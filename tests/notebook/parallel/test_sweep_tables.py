@@ -216,8 +216,12 @@ out, chosen, table, columns, best, score, late = [], [], {}, {"loss": []}, 0, 5,
 """
 
 
-@pytest.mark.parametrize("way", ["parallel --always", "workflow"])
-@pytest.mark.parametrize("column", ORDINARY)
+# A brief inner loop in the notebook runs as it was written, so it cannot tell which assignments it has skipped.
+@pytest.mark.parametrize(
+    ("column", "way"),
+    [(name, "parallel --always") for name in ORDINARY]
+    + [(name, "workflow") for name in ORDINARY if name not in ("score", "late")],
+)
 def test_scores_are_found_wherever_a_sweep_keeps_them_also_if_they_repeat(notebook, assume, column, way):
     assume("loops are brief", "loops stay on nodes")
     cell = ORDINARY[column]
@@ -278,3 +282,12 @@ def test_the_frame_of_a_list_has_each_result_beside_its_parameters(notebook, mon
     assert frame[["a", "b", "result"]].values.tolist() == [
         [*at, each] for at, each in plain_scores(setup, cell).items()
     ]
+
+
+def test_a_loop_in_the_notebook_tells_a_skipped_score_from_an_equal_one(notebook, assume):
+    assume("loops are brief")
+    notebook.begin(REPEATING)
+
+    run = run_of(notebook, "workflow", "for a in A:\n    if is_valid(a, 1):\n        score = fit(a, 3)")
+
+    assert run.frame("score")["score"].fillna(0).tolist() == [5, 0, 5]

@@ -212,7 +212,7 @@ class Site:
     def note_assigned(self, *names: str) -> None:
         """Note that the current iteration has come to an assignment."""
         if self._loop is not None and self._loop.logbook.is_detailed:
-            self._loop.logbook.assigned.update(names)
+            self._loop.logbook.note_assigned(*names)
 
     # --- statements ---
 

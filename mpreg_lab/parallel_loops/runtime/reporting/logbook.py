@@ -357,6 +357,10 @@ class Logbook:
                 self._watch_outcomes()
                 log.iterations[log.done] = LoggedIteration(cells, started_s=self._now_s())
 
+    def note_assigned(self, *names: str) -> None:
+        """Note that the current iteration has come to an assignment."""
+        self.assigned.update(names)
+
     def _watch_outcomes(self) -> None:
         if self._outcomes is None and self._variables is not None:
             self._outcomes = Outcomes(self._body or self._node.body, self._variables())
