@@ -49,6 +49,7 @@ class CallsAhead:
 
     Attributes:
         reasons: Why the notebook has made a call again, by the position of its statement.
+        unsent: Why no node has made the call of a statement. It only matters if that turns out to be slow.
     """
 
     def __init__(
@@ -92,6 +93,7 @@ class CallsAhead:
         self._has_thread = False
         self._cleanup = ExitStack()
         self.reasons: dict[int, str] = {}
+        self.unsent: dict[int, str] = {}
 
     # --- on the thread of the cell ---
 
@@ -102,6 +104,8 @@ class CallsAhead:
             self._position = position
             self._line_s = self._expected_s(node) or 0.0
             began_s = runtime.thread_time()
+            if position in self._positions:
+                self.unsent.setdefault(position, self._why_unsent(position))
             self._make_offers(position)
             self._spent_s += runtime.thread_time() - began_s
             self._in_turn = [each for each, offer in self._offers.items() if offer.call.position == position]
@@ -111,6 +115,20 @@ class CallsAhead:
         if not self._in_turn:
             return node
         return copied_tree(node, {call: self._choice(number, call) for number, call in enumerate(self._in_turn)})
+
+    def _why_unsent(self, position: int) -> str:
+        """Return why the notebook makes the calls of the next statement, if it does."""
+        section = self._section
+        if section is not None and position >= section.end:
+            return f"no call overtakes line {self._nodes[section.end - 1].lineno}"
+        if section is None:
+            return "no slow line above it has left a node time to work ahead"
+        calls = [call for call in section.calls if call.position == position and call.is_work]
+        if not calls:
+            return "it has no call that only computes a value"
+        if (ready_at := min(call.ready_at for call in calls)) >= position:
+            return f"it had to wait for line {self._nodes[ready_at - 1].lineno}"
+        return "its turn came before a node had begun it"
 
     def _choice(self, number: int, call: ast.expr) -> ast.expr:
         has, take = (call_of_site(self._number, method, ast.Constant(number)) for method in ("has", "take"))
@@ -227,7 +245,10 @@ class CallsAhead:
         return (self._timing(self._nodes[position]).took_s or 0.0) >= policy.LEAST_S
 
     def _make_offers(self, position: int) -> None:
-        if not self._may_be_slow(position) or not self._has_nodes():
+        if not self._may_be_slow(position):
+            return
+        if not self._has_nodes():
+            self.unsent[position] = "there is no node process that could work beside the notebook"
             return
         if self._section is None or position >= self._section.end:
             calls_here = sum(isinstance(part, ast.Call) for part in ast.walk(self._nodes[position]))
@@ -295,10 +316,12 @@ class CallsAhead:
         budget_s = policy.budget_s(expected_s, spare_s, is_known_slow=call.is_known_slow)
         self._considered.add(call.node)
         if sum(self._cost_s(each, budget_s) for each in needed) > budget_s:
+            self.unsent[call.position] = "copying its inputs may take longer than a node would save"
             return
         made: dict[ast.expr, Offer] = {}
         for each in sorted(needed, key=lambda one: one.position):
             if (offer := self._new_offer(each)) is None:
+                self.unsent[call.position] = "it, or a call that it needs, would not do the same on copies"
                 return
             made[each.node] = offer
         self._offers |= made

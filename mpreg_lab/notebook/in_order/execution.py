@@ -154,6 +154,7 @@ class OrderedCell:
         )
         ahead = CallsAhead(*arguments, finished=self._reuse.offers)
         self.observer.calls, self.observer.reasons = ahead.observed, ahead.reasons
+        self.observer.unsent = ahead.unsent
         failure = None
         try:
             with self.stopper, nullcontext() if self._steps is None else self._steps.running():

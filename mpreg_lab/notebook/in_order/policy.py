@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from mpreg_lab.parallel_loops.policy import BLIND_BUDGET_S, Decision, NodeState
+from mpreg_lab.view.summaries.statements import BRIEF_S
 
-LEAST_S = 0.05
-"""Preparing, sending and checking a call takes up to 30 ms, so a briefer one stays in the notebook."""
+LEAST_S = BRIEF_S
 START_S = 0.2
 """The expected gain from which a cluster starts. The start costs the notebook about this much processor time."""
 _COPY_SHARE = 0.25

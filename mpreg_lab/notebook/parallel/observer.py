@@ -86,6 +86,7 @@ class Observer:
         position: The position of the statement that is running, or that ran last. -1 before the first.
         calls: Returns the calls that nodes make for the statements.
         reasons: Why the notebook has repeated such a call, by the position of its statement.
+        unsent: Why no node has made the call of a statement, likewise.
         running_steps: Returns the statements that are running as steps. None: there are none.
         kept_calls: None: the cell does not use the cache.
     """
@@ -101,6 +102,7 @@ class Observer:
         self._states = [self._left_out.get(position, StepState()) for position in range(len(statements))]
         self.calls: Callable[[], Sequence[ObservedCall]] = tuple
         self.reasons: Mapping[int, str] = {}
+        self.unsent: Mapping[int, str] = {}
         self.running_steps: Callable[[], ObservedSteps | None] | None = None
         self.kept_calls: KeptCalls | None = None
         self._steps: list[ObservedSteps] = []
@@ -271,6 +273,7 @@ class Observer:
             calls += steps.calls
             on_nodes += steps.loops
         record = ObservedRecord(statements, states, on_nodes, self._began_at, calls)
+        record.unsent = self.unsent
         left = sum(total_of(loop.log) - loop.log.done for loop in loops if loop.log is not None)
         left += sum(each.iterations.total - each.iterations.log.done for steps in self._steps for each in steps.loops)
         record.iterations = self._done, self._done + left

@@ -187,6 +187,7 @@ export class StepPanel {
         detail.because,
         detail.waits_for,
         detail.instead,
+        detail.why_there,
         detail.fault,
         detail.usage,
         state.progress[step],
@@ -206,7 +207,7 @@ export class StepPanel {
    * @param {number} index
    * @param {StepDetail} detail
    */
-  createFacts(index, { because, fault, usage, waits_for: waitsFor, instead }) {
+  createFacts(index, { because, fault, usage, waits_for: waitsFor, instead, why_there: whyThere }) {
     const { index: relations, state } = this.run;
     const step = relations.plans[index];
     const { status, node, attempts, ran_s } = state.steps;
@@ -226,6 +227,7 @@ export class StepPanel {
       ["Needed by", links(relations.dependents[index])],
       ["Resources", step.resources.join(", ")],
       ["Node", node[index]],
+      ["Why there", whyThere],
       ["Attempts", attempts[index] > 1 ? String(attempts[index]) : null],
       ["After", fault],
       ["Progress", progressText(state.progress[index])],

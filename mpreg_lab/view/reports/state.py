@@ -253,6 +253,8 @@ class StepDetail(msgspec.Struct, frozen=True, omit_defaults=True):
     """Only for opened steps of large runs. Otherwise, the picture has them."""
     may_be_released: bool = False
     """Whether it is opened, and a middle stage of a loop. Only the kernel knows whether its result was kept."""
+    why_there: str = ""
+    """Why a line that is opened has run in the notebook, or on a node."""
     lacks_result: bool = False
     """Whether it is a line of a parallel cell that has left no variable."""
 
@@ -487,6 +489,8 @@ def detail(
             )
         elif isinstance(record, ObservedRecord) and (written := written_arguments(record, row)):
             steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), arguments=written)
+        if isinstance(record, ObservedRecord) and (why := record.why_there(row)):
+            steps[row] = msgspec.structs.replace(steps[row] or StepDetail(), why_there=why)
     # The graph shows the path of a run that has ended without being asked, unless it is a single step.
     has_path = wants("Critical path") or (record.status is not RunStatus.RUNNING and has_dependencies(table))
     path = critical_rows(record) if has_path else []

@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 
 NOTEBOOK = NodeName("notebook")
 _TIMES = ("ready_s", "sent_s", "started_s", "ended_s", "known_s")
+BRIEF_S = 0.05
+"""Preparing, sending and checking a call takes up to 30 ms, so a briefer one stays in the notebook."""
 _MOSTLY = 0.8
 """If its items and calls take this share of a statement's time, Latency leaves it out. It would count them twice."""
 
@@ -155,6 +157,7 @@ class ObservedRecord(LinesRecord):
         iterations: How many iterations of the parallel loops that have ended are done, and how many they have.
         kept_calls: How many slow calls in the notebook came from the cache, and how many it has now.
         verdict: What the cell has gained from these. None: it does not say.
+        unsent: Why no node has made the call of a statement, by its row.
         hint: A further remark for the header. May be empty.
     """
 
@@ -179,6 +182,7 @@ class ObservedRecord(LinesRecord):
         self.kept_calls = 0, 0
         self.verdict: Verdict | None = None
         self.hint = ""
+        self.unsent: Mapping[int, str] = {}
         self._statements = len(statements)
         for statement, state in zip(statements, states, strict=True):
             row = self.table.append(statement.name, FunctionName(statement.code), statement.needs, ())
@@ -245,6 +249,21 @@ class ObservedRecord(LinesRecord):
     def lacks_result(self, row: int) -> bool:
         """Whether a step is a statement that has left no variable."""
         return self.is_statement(row) and not self.variables_of(row)
+
+    def why_there(self, row: int) -> str:
+        """Return why a statement has run in the notebook, or on a node. Empty: that is not known."""
+        table = self.table
+        if row not in self.unsent or table.started_s[row] is None:
+            return ""
+        if table.node[row] != NOTEBOOK:
+            return "a node has made its call while the notebook ran the lines above it"
+        if why := self._lines[table.names[row]].why_whole:
+            return why
+        if any(need >= self._statements and table.node[need] != NOTEBOOK for need in table.needs[row]):
+            return "nodes have made its slow calls, and the notebook has done the rest"
+        if (ended_s := table.ended_s[row]) is not None and ended_s - (table.started_s[row] or 0.0) < BRIEF_S:
+            return "it is too brief for a node"
+        return self.unsent[row]
 
     def small_results(self) -> dict[str, object]:
         """Return what the logs of the loops have of the results of their items, by fan-out."""

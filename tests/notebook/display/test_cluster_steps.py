@@ -86,7 +86,8 @@ def test_nodes_that_do_not_answer_run_no_steps():
 
 def test_the_memory_of_added_nodes_stays_within_the_machine(cluster):
     cluster.scale(5)
-    assert sum(node.memory_limit_bytes for node in cluster.status().nodes) <= usable_memory_bytes()
+    # A status has whole megabytes.
+    assert sum(node.memory_limit_bytes for node in cluster.status().nodes) <= usable_memory_bytes() + 5 * 10**6
 
     nodes = tuple(NodeStatus(name, heard=True, memory_limit_bytes=4 * 10**9) for name in "abc")
     table = usage_table(ClusterStatus("c", "LocalCluster", True, nodes, machine_bytes=8 * 10**9))

@@ -222,3 +222,16 @@ def test_graph_has_places_and_true_edges(cells):
         "b": [],
         "c": ["a", "b"],
     }
+
+
+def test_the_record_says_why_each_line_has_run_where_it_has(cells):
+    setup = "def save(x):\n    time.sleep(0.06)\n    open('x.txt', 'w').close()\ndef nap(x): time.sleep(0.06); return x"
+    cell = "a = nap(slow(1))\nb = slow(2)\nsave(a)\nimport json\nc = nap(3)"
+    cells.compare(f"import time\n{setup}", cell)
+
+    cells.run(cell, "-o run")
+
+    record = cells.names["run"].record
+    reasons = [record.why_there(row) for row in (0, 1, 2, 4)]
+    facts = ["no slow line above", "a node has made", "no call that only computes", "overtakes line 5"]
+    assert [fact in reason for fact, reason in zip(facts, reasons, strict=True)] == [True] * 4, reasons
