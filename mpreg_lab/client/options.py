@@ -31,6 +31,7 @@ from mpreg_lab.workflow.scheduling.job_limit import JOBS_KEY
 from mpreg_lab.workflow.steps.limits import length_of_shortest
 from mpreg_lab.workflow.steps.step_options import SKIP, SPELLINGS, VALUES, keywords_for
 
+from .arguments import are_plain
 from .blocking import checking_arguments, hide_internal_frames, hide_internal_frames_async, wait_async
 from .calls.futures import CallFuture
 from .calls.submitter import Submitter, Submitting
@@ -52,6 +53,8 @@ class _Host(Submitting, Protocol):
     """A cluster or a client. See Verbs."""
 
     def _jobs_for(self, function: str | Callable[..., Any], n_jobs: int | None, calls: int | None) -> int | None: ...
+
+    def _call_step(self, step: Step) -> Any: ...
 
     def _on_threads(self, function: str | Callable[..., Any]) -> tuple[Submitter, str | Callable[..., Any]]: ...
 
@@ -132,7 +135,18 @@ class CallOptions(Executor, Generic[Result]):
             StepTimeoutError: If the last attempt has exceeded the timeout.
             Exception: The exception of the function.
         """
+        if isinstance(function, str) and self._needs_no_future((*args, *kwargs.values())):
+            return self._client._call_step(Step(function, function, args, kwargs, **self._options))
         return self.submit(function, *args, **kwargs).result()
+
+    def _needs_no_future(self, arguments: Iterable[Any]) -> bool:
+        """Whether a call only says where it runs, and goes over a socket. It is then faster without an open run."""
+        submitter = self._client.submitter
+        only_has_place = self._given().keys() <= {"resources", "node"} and not self._after and not submitter.caches
+        if not (only_has_place and are_plain(arguments) and submitter.aio._session.sends_bytes):
+            return False
+        submitter.check_accepts_calls()
+        return True
 
     @hide_internal_frames_async
     async def call_async(self, function: str | Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:

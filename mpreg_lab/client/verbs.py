@@ -353,9 +353,11 @@ class Verbs(Executor, ABC):
             RoutingError: If no node has the function.
             Exception: The exception of the function.
         """
+        return self._call_step(Step(function, function, args, kwargs, cache=self.submitter.caches))
+
+    def _call_step(self, step: Step) -> Any:
         self._check_running()
         self.submitter.loop.check_not_here("call()", waits=True)
-        step = Step(function, function, args, kwargs, cache=self.submitter.caches)
         with CancelledByInterrupt(self.submitter.loop) as started:
             if (call := self.submitter.call_now(step, waits=True, started=started)) is not None:
                 wait(call, call.new_event(), None)

@@ -203,7 +203,7 @@ def pair(monkeypatch):
     monkeypatch.setattr(driver, "CALL_LIVE_S", 3600)
     with LocalCluster({"a": [], "b": ["gpu"]}, slots=1, transport="ws") as cluster:
         with Client(cluster.nodes["a"].url) as client:
-            client.options(node="b").call("echo", 0)  # It opens the link between the nodes.
+            client.options(node="b").submit("echo", 0).result()  # It opens the link between the nodes.
         yield cluster
 
 
@@ -231,6 +231,18 @@ def test_calls_that_wait_for_a_slot_or_a_resource_need_no_run_on_the_entry_node(
     row = pair.other_runs[-1].record.steps["note"]
     assert (row.status, row.node, row.attempts) == ("done", "b", 1)
     assert 0 == row.ready_s < row.sent_s <= row.ended_s
+
+
+def test_a_blocking_call_with_a_resource_needs_no_run(pair, entry_runs):
+    pair.register(lambda: current_step().node, name="where")
+    with Client(pair.nodes["a"].url) as client:
+        client.call("echo", 0)
+        entry_runs.clear()
+
+        assert [client.options(resources="gpu").call("where") for _ in range(3)] == ["b"] * 3
+        assert entry_runs == []
+        with pytest.raises(RoutingError, match="tpu"):
+            client.options(resources="tpu").call("where")
 
 
 def test_a_workflow_takes_turns_with_calls_that_wait(pair):

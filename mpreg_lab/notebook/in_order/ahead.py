@@ -125,7 +125,7 @@ class CallsAhead:
             return "no slow line above it has left a node time to work ahead"
         calls = [call for call in section.calls if call.position == position and call.is_work]
         if not calls:
-            return "it has no call that only computes a value"
+            return "it may write or change something, or has no call for a node"
         if (ready_at := min(call.ready_at for call in calls)) >= position:
             return f"it had to wait for line {self._nodes[ready_at - 1].lineno}"
         return "its turn came before a node had begun it"

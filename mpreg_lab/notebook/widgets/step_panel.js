@@ -129,9 +129,13 @@ export class StepPanel {
     /** @param {Question} question */
     const asked = (question) => [this.answerTo(question, step)?.version, isDisconnected];
 
-    // What the step has received and produced comes first.
+    // Below a line on its place, what the step has received and produced comes first.
     /** @type {Section[]} */
     const sections = [];
+    if (detail.why_there) {
+      const text = `${state.steps.node[step]}: ${detail.why_there}`;
+      sections.push({ name: "place", facts: text, create: () => element("p", { class: "mpreg-place" }, text) });
+    }
     const written = detail.arguments ?? index.plans[step].arguments;
     if (written.length) {
       this.askForArguments(step);
@@ -187,7 +191,6 @@ export class StepPanel {
         detail.because,
         detail.waits_for,
         detail.instead,
-        detail.why_there,
         detail.fault,
         detail.usage,
         state.progress[step],
@@ -207,7 +210,7 @@ export class StepPanel {
    * @param {number} index
    * @param {StepDetail} detail
    */
-  createFacts(index, { because, fault, usage, waits_for: waitsFor, instead, why_there: whyThere }) {
+  createFacts(index, { because, fault, usage, waits_for: waitsFor, instead }) {
     const { index: relations, state } = this.run;
     const step = relations.plans[index];
     const { status, node, attempts, ran_s } = state.steps;
@@ -227,7 +230,6 @@ export class StepPanel {
       ["Needed by", links(relations.dependents[index])],
       ["Resources", step.resources.join(", ")],
       ["Node", node[index]],
-      ["Why there", whyThere],
       ["Attempts", attempts[index] > 1 ? String(attempts[index]) : null],
       ["After", fault],
       ["Progress", progressText(state.progress[index])],

@@ -233,5 +233,5 @@ def test_the_record_says_why_each_line_has_run_where_it_has(cells):
 
     record = cells.names["run"].record
     reasons = [record.why_there(row) for row in (0, 1, 2, 4)]
-    facts = ["no slow line above", "a node has made", "no call that only computes", "overtakes line 5"]
+    facts = ["no slow line above", "a node has made", "may write", "overtakes line 5"]
     assert [fact in reason for fact, reason in zip(facts, reasons, strict=True)] == [True] * 4, reasons
