@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import inspect
 from collections.abc import Coroutine
+from concurrent.futures import CancelledError
 from typing import Any
 
 from mpreg_lab.node.functions import Function
@@ -24,8 +25,15 @@ def call_on_loop(loop: asyncio.AbstractEventLoop, function: Function, /, *args: 
         return result
     future = asyncio.run_coroutine_threadsafe(_outcome_of(result), loop)
     cancel_with_step(future)
-    with release_slot():
-        value, error = future.result()
+    try:
+        with release_slot():
+            value, error = future.result()
+    except CancelledError:
+        try:
+            loop.call_soon_threadsafe(_close_unstarted, result)
+        except RuntimeError:  # The loop was closed.
+            _close_unstarted(result)
+        raise
     if error is not None:
         raise error
     return value
@@ -36,3 +44,9 @@ async def _outcome_of(coroutine: Coroutine[Any, Any, Any]) -> tuple[Any, BaseExc
         return await coroutine, None
     except BaseException as error:  # noqa: BLE001  # user code; SystemExit must not end the loop
         return None, error
+
+
+def _close_unstarted(coroutine: Coroutine[Any, Any, Any]) -> None:
+    """Close the coroutine of a call that was cancelled before its start. Python would warn that it was not awaited."""
+    if inspect.getcoroutinestate(coroutine) == inspect.CORO_CREATED:
+        coroutine.close()

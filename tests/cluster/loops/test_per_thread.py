@@ -115,7 +115,7 @@ def test_the_error_names_the_remedy_and_on_error_does_not_hide_it(make):
         with pytest.raises((LookupError, RuntimeError), match=remedy):
             list(loop.map(function, range(3)))
         assert list(loop.options(on_error=None).map(lambda number: 1 / number, [0])) == [None]
-        assert warned.empty()
+        assert warned.empty(), warned.get()
         assert list(loop.options(on_error=None, retries=1).map(function, range(3))) == [None] * 3
 
         assert remedy in warned.get(timeout=30)
