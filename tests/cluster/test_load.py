@@ -177,8 +177,8 @@ def test_the_account_has_what_the_verdict_needs_of_the_machine(processes):
     assert blocking.parts.ran_s >= 8 * 0.045
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_guest", [False, True])
+@pytest.mark.weekly
 def test_a_restart_by_a_timeout_is_reported(is_guest):
     def hangs_once(number):
         time.sleep(600 if number == 2 else 0.01)

@@ -52,6 +52,7 @@ SLOW = {"bootstrap", "performance", "concurrency", "ml-inference", "monitoring",
 
 
 @pytest.mark.parametrize("name", [pytest.param(name, marks=[pytest.mark.slow] * (name in SLOW)) for name in EXAMPLES])
+@pytest.mark.weekly
 def test_every_example_prints_its_output_in_80_columns(name: str, monkeypatch: pytest.MonkeyPatch, capsys):
     monkeypatch.setenv("COLUMNS", "80")
 

@@ -101,6 +101,7 @@ def cell(shared: Cell) -> Cell:
     ],
     ids=["workflow", "parallel", "parallel_map", "three nodes", "one node"],
 )
+@pytest.mark.weekly
 def test_each_way_to_start_takes_its_nodes_from_the_template(cell: Cell, start: str):
     cell(start)
 

@@ -38,7 +38,7 @@ def test_repo2docker_finds_all_that_it_needs():
     assert "binder/postBuild" in recipe
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_a_further_notebook_stops_the_kernel_that_has_been_idle_for_longest(tmp_path):
     config = tmp_path / "jupyter_server_config.py"
     config.write_text((ROOT / "binder" / config.name).read_text().replace("MOST_KERNELS = 4", "MOST_KERNELS = 3"))

@@ -635,6 +635,7 @@ def test_an_open_run_is_released_after_a_future_has_raised_the_loss_of_its_node(
 
 @pytest.mark.parametrize("deleted", [["first"], ["first", "second"]], ids=["one result", "the whole run"])
 @pytest.mark.parametrize("cut_from", ["b", CLIENT])
+@pytest.mark.weekly
 def test_results_that_are_released_while_a_link_is_cut_leave_their_node_when_it_returns(cut_from, deleted):
     def scenario(simulation: Simulation) -> None:
         with LocalCluster({"a": [], "b": [], "c": []}, transport="ws", token=TOKEN) as cluster:

@@ -146,8 +146,8 @@ def play(seed: int) -> None:
     assert simulation.errors == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", range(0, SEEDS, _TOGETHER))
+@pytest.mark.weekly
 def test_nothing_hangs_no_step_runs_twice_and_each_state_is_true(first: int):
     for seed in range(first, first + _TOGETHER):
         try:

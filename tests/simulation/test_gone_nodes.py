@@ -77,6 +77,7 @@ def test_a_typo_and_a_removed_function_are_not_blamed_on_a_dead_node():
 @pytest.mark.parametrize("transport", ["memory", "ws"])
 @pytest.mark.parametrize("silent", [False, True])
 @pytest.mark.parametrize("alone", ["gpu-1", "desk", "client"])
+@pytest.mark.weekly
 def test_calls_work_as_soon_as_heal_has_returned(alone, silent, transport):
     workflow = Workflow([Step("text", "forecast"), Step("size", "size", (Ref("text"),), node="gpu-2")])
 

@@ -144,6 +144,7 @@ WRITERS = {
 
 
 @pytest.mark.parametrize("writer", WRITERS)
+@pytest.mark.weekly
 def test_one_warning_says_where_files_are_unless_the_notebook_sees_them(cluster, cell, unshared, tmp_path, writer):
     cell(f"def save(n):\n    path = folder / f'{{n}}.csv'\n    {WRITERS[writer]}")
     with warnings_of(cluster) as said:

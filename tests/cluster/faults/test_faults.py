@@ -189,8 +189,8 @@ def test_invalid_faults_are_rejected(cluster):
     assert cluster.faults.log == ()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["dropped", "cut silently"])
+@pytest.mark.weekly
 def test_a_link_that_delivers_nothing_is_detected_though_others_reach_the_node(cluster, entry, starts, how):
     """Node b stays a member, because c reaches it. The steps sent to b are lost, and the blocking call raises."""
     cluster.register(starts.work, resources="w")

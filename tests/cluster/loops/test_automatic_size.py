@@ -32,6 +32,7 @@ def process_of(_):
     return os.getpid()
 
 
+@pytest.mark.weekly
 def test_each_loop_uses_its_own_number_of_processes_and_the_surplus_ends_when_idle(monkeypatch):
     used = [len(set(parallel_map(process_of, range(12), n_jobs=n_jobs))) for n_jobs in (1, 4, None, 3, -1, -2)]
 

@@ -80,6 +80,7 @@ def logged(folder):
     ],
     ids=["automatic", "on threads", "map", "call", "apply"],
 )
+@pytest.mark.weekly
 def test_the_loop_of_an_import_runs_once_also_if_later_loops_use_the_module(script, tmp_path, loop):
     main = "import table\nprint(mpreg_lab.parallel_map(table.look_up, [1, 2]) == [table.Row(10), table.Row(20)])"
 
@@ -261,6 +262,7 @@ atexit.register(last)
     ["", "mpreg_lab.parallel_map(abs, [0])", "import os\nos.environ['MPREG_STORE'] = 'runs'"],
     ids=["first", "after the end of the cluster", "with a store"],
 )
+@pytest.mark.weekly
 def test_a_handler_at_exit_gets_its_results_and_leaves_no_cluster(script, before):
     assert printed(script(AT_EXIT + before)) == ["[1] [2] ()"]
 

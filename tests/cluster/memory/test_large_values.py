@@ -258,6 +258,7 @@ def test_a_message_can_be_larger_than_a_frame(monkeypatch):
 
 
 @pytest.mark.parametrize("in_chunks", [False, True])
+@pytest.mark.weekly
 def test_a_step_fails_if_its_node_has_no_memory_for_an_input(in_chunks):
     def run(*steps: Step) -> Any:
         return cluster.run(Workflow(steps), check=False)

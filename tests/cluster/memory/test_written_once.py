@@ -91,6 +91,7 @@ def stages(function: str, count: int) -> Workflow:
 
 
 @pytest.mark.parametrize("function", ["block", "table", "scan"])
+@pytest.mark.weekly
 def test_results_that_the_caller_takes_are_written_once_and_not_read(cluster, function):
     before_bytes = written_by_nodes(cluster)
 

@@ -75,6 +75,7 @@ print(total, "raised" if resource.getrlimit(resource.RLIMIT_NOFILE)[0] > {soft} 
         (32, 48, "processes=True", "ClusterError: the limit of 48 open files"),
     ],
 )
+@pytest.mark.weekly
 def test_the_limit_of_open_files_is_raised_if_needed_or_else_named(soft, hard, option, expected):
     program = FEW_FILES.format(soft=soft, hard=hard, option=option)
 

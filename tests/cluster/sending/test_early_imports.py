@@ -15,6 +15,7 @@ STARTS = {
 
 
 @pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
+@pytest.mark.weekly
 def test_all_nodes_import_them_beforehand_but_only_for_steps_with_a_timeout(start):
     with LocalCluster(2, processes=True) as cluster:
 

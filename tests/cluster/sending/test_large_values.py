@@ -67,6 +67,7 @@ def made(notebook: Notebook, expression: str, **names: Any) -> Any:
         "Scorer().score",
     ],
 )
+@pytest.mark.weekly
 def test_a_node_loads_a_model_a_few_times_for_many_calls(cluster: LocalCluster, notebook: Notebook, function: str):
     rows = range(20)
 

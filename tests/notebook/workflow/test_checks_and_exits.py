@@ -170,6 +170,7 @@ WRITES = [
 
 @pytest.mark.parametrize("flags", ["--no-assign", "--assign"])
 @pytest.mark.parametrize("write", WRITES)
+@pytest.mark.weekly
 def test_each_form_of_write_waits_and_runs_only_if_the_check_passes(notebook, write, flags):
     notebook.begin(SETUP)
 

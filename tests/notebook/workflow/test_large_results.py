@@ -34,6 +34,7 @@ def load(seed=0):
 """
 
 
+@pytest.mark.weekly
 def test_large_values_are_written_once_and_do_not_move_for_small_ones(shell):
     run(shell, f"%mpreg start 2 --processes\n{NOTEBOOK}")
 

@@ -120,6 +120,7 @@ only_processes = pytest.mark.parametrize("opened", [True], ids=["processes"], in
     ],
     ids=["method", "variable", "argument", "result", "stage"],
 )
+@pytest.mark.weekly
 def test_a_model_is_not_read_or_rebuilt_for_each_item(notebook: Notebook, cell: str):
     said = notebook.workflow(cell.replace("ITEMS", str(ITEMS)))
 

@@ -187,7 +187,7 @@ def test_the_copy_of_an_open_text_file_continues_at_the_same_character(tmp_path)
         assert copy.read() == source.read() == "125,a\n30,b\n"
 
 
-@pytest.mark.slow
+@pytest.mark.weekly
 def test_a_comprehension_with_more_items_than_steps_is_one_step_and_says_so(notebook):
     define(notebook, "def many(): return list(range(100_001))\ndef twice(n): return 2 * n")
     loops = [
