@@ -211,6 +211,11 @@ of_tables = _fact()
 returns_views = _fact()
 draws_on_image = _fact()
 of_local = _fact(r"re\.(Pattern\.)?(match|search|fullmatch) hashlib\..*")
+makes_handle = _fact(
+    """Popen Process Thread Timer (Thread)?Pool (Thread|Process)PoolExecutor TemporaryDirectory
+    (Named|Spooled)?TemporaryFile urlopen connect create_connection socket"""
+)
+"""By the last name: calls that return a process, a connection or a temporary file, which belongs to their process."""
 has_local_objects = _fact("_csv _hashlib _thread socket sqlite3")
 """The packages whose objects are of no use in another process."""
 needs_notebook = _fact("_csv csv sqlite3 mpreg_lab")

@@ -12,6 +12,8 @@ from . import name_patterns as _names
 stores_arguments = _names("append(left)? extend(left)? insert add update setdefault put push heappush insort setattr")
 stores_items = _names("extend.* update.*")
 """Those of them that store the items of their argument, and not the argument itself."""
+hands_over = _names("put push send write")
+"""Methods that pass their argument on to a queue, a connection or a file."""
 changes_container = _names(
     """append(left)? extend(left)? insert add update setdefault put push pop.* remove discard clear sort reverse fill
     rotate resize .*_update move_to_end __(set|del).*"""
@@ -69,6 +71,14 @@ keeps_arguments = _names(
     """(?!.*CV$)[A-Z].* make_(pipeline|union) partial dict defaultdict groupby rolling keys values items
     per_(node|thread) cache"""
 )
+holds_arguments = _names("[A-Z].* dict list tuple deque partial")
+"""Calls whose result keeps its arguments alive."""
+applies_function = _names("(progress_)?apply (apply)?map transform agg(regate)? pipe")
+"""Methods that call their first argument."""
+applies_lazily = _names("map filter")
+"""Functions that call their first argument only when their result is read."""
+reads_items = _names("list tuple set dict sorted sum min max any all")
+"""The functions of Python that read an iterator at once, and call their `key` meanwhile."""
 combines_lazily = _names("product combinations permutations")
 is_iterator = _names(
     """iter zip map filter enumerate reversed StringIO BytesIO default_rng RandomState Random Generator Faker

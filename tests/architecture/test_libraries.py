@@ -102,7 +102,7 @@ MAY_LIST = (
 )
 """These may list libraries outside the catalog, because their lists say nothing about calls."""
 PACKAGES = [package for packages in LIBRARIES for package in packages.split()]
-ANALYSERS = ("cells.reading.", "parallel_loops.analysis.", "values.inspection.")
+ANALYSERS = ("cells.reading.", "cells.workflows.", "parallel_loops.analysis.", "values.inspection.")
 """These ask the judge in `libraries/calls.py` what a call changes."""
 OTHER_QUESTIONS = {
     ("cells.reading.library_calls", "append insert setdefault update"),  # Which calls change a setting?
@@ -118,7 +118,7 @@ OTHER_QUESTIONS = {
     ("cells.reading.set_flow", "discard remove"),
     ("cells.reading.set_flow", "next pop setdefault"),
     ("parallel_loops.analysis.jumps", "add append"),  # Which note an item as seen?
-    ("parallel_loops.analysis.kept_handles", "add append extend insert update"),  # Which keep a handle for later?
+    ("cells.workflows.loops.division", "append extend update"),  # Which do too little work for a stage?
     ("parallel_loops.analysis.sweep_levels", "append extend"),  # Which store the results of an inner loop?
     ("parallel_loops.analysis.variables", "next sort"),  # Which are finished with a function that they receive?
     # Which objects of libraries are worth comparing on a node, and which are only scratch pads?

@@ -20,6 +20,7 @@ from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Va
 from mpreg_lab.cells.reading.process_uses import ProcessUse
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
+from mpreg_lab.libraries.calls import Certainty, change_by_method
 from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -993,7 +994,7 @@ def _only_stores(statement: Statement) -> bool:
     if isinstance(node, ast.Assign) and len(node.targets) > 1:
         return True
     methods = [getattr(each.func, "attr", "") for each in ast.walk(node) if isinstance(each, ast.Call)]
-    return all(map(conventions.changes_container, methods))
+    return all(change_by_method(name).is_of_items(Certainty.UNLIKELY) for name in methods)
 
 
 def _calls_method_of(statement: Statement, name: str) -> bool:

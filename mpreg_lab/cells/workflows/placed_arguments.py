@@ -13,12 +13,9 @@ from collections.abc import Collection, Iterator
 
 from mpreg_lab.cells.reading.scopes import root_of
 from mpreg_lab.cells.reading.trees import Comprehension
+from mpreg_lab.libraries import conventions
+from mpreg_lab.libraries.calls import Certainty, change_by_method
 
-_APPLYING = ("apply", "map", "applymap", "progress_apply", "transform", "agg", "aggregate", "pipe")
-"""The methods that call their first argument."""
-_CONSUMERS = ("list", "tuple", "set", "dict", "sorted", "sum", "min", "max", "any", "all")
-_LAZY = ("map", "filter")
-_STORING = ("append", "appendleft", "extend", "insert", "update", "setdefault", "pop", "put", "send", "write")
 _PARTS = (ast.Call, ast.Attribute, ast.Subscript, ast.IfExp, ast.BoolOp, Comprehension)
 
 
@@ -30,9 +27,10 @@ def called_in(node: ast.AST, *, is_consumed: bool = False) -> Iterator[ast.expr]
     if isinstance(node, ast.Call):
         yield node.func
         name = _name_of(node)
-        consumes = name in _CONSUMERS
+        consumes = bool(conventions.reads_items(name))
         applied = [keyword.value for keyword in node.keywords if consumes and keyword.arg == "key"]
-        if getattr(node.func, "attr", "") in _APPLYING or (is_consumed and name in _LAZY):
+        is_applied = is_consumed and conventions.applies_lazily(name)
+        if is_applied or conventions.applies_function(getattr(node.func, "attr", "")):
             applied += node.args[:1]
         for function in applied:
             yield from called_in(function.body) if isinstance(function, ast.Lambda) else [function]
@@ -42,7 +40,7 @@ def called_in(node: ast.AST, *, is_consumed: bool = False) -> Iterator[ast.expr]
 
 def consumes_map(call: ast.Call) -> bool:
     """Whether a call is like `list(map(predict, items))`, whose argument cannot be evaluated apart from it."""
-    return any(isinstance(argument, ast.Call) and _name_of(argument) in _LAZY for argument in call.args)
+    return any(isinstance(each, ast.Call) and conventions.applies_lazily(_name_of(each)) for each in call.args)
 
 
 def parts_for_notebook(node: ast.expr, placed: Collection[ast.expr]) -> list[ast.expr] | None:
@@ -59,7 +57,7 @@ def parts_for_notebook(node: ast.expr, placed: Collection[ast.expr]) -> list[ast
             parts.append(part)
             continue
         once, others = _children(part)
-        if isinstance(part, ast.Call) and getattr(part.func, "attr", "") in _STORING and part.func not in placed:
+        if isinstance(part, ast.Call) and _changes_owner(part) and part.func not in placed:
             return None
         if any(_may_change_state(inner, placed) for other in others for inner in ast.walk(other)):
             return None
@@ -85,6 +83,12 @@ def _children(node: ast.AST) -> tuple[list[ast.AST], list[ast.AST]]:
             loop = node.generators[0]
             return [loop.iter], [*loop.ifs, *(child for child in children if child is not loop)]
     return children, []
+
+
+def _changes_owner(call: ast.Call) -> bool:
+    """Whether a call is like `rows.append(predict(x))`, which in a step would change a copy."""
+    method = getattr(call.func, "attr", "")
+    return change_by_method(method).is_of_items(Certainty.POSSIBLE) or bool(conventions.hands_over(method))
 
 
 def _may_change_state(node: ast.AST, placed: Collection[ast.expr]) -> bool:

@@ -13,6 +13,7 @@ from mpreg_lab.cells.reading.library_calls import FILE_ACTS, Act
 from mpreg_lab.cells.reading.objects import Place, Trait
 from mpreg_lab.cells.reading.scopes import free_names
 from mpreg_lab.effects import POLICY, Effect
+from mpreg_lab.libraries import conventions
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 from mpreg_lab.values.comparing.snapshots import CONSTANTS
 from mpreg_lab.workflow.steps.findings import ARGUMENTS, FILES, LOOKS, PROCESS, STAMP
@@ -411,7 +412,7 @@ def _collectors(statement: Statement) -> list[str]:
     found: list[ast.expr] = []
     for node in ast.walk(statement.node) if isinstance(statement.node, ast.For) else ():
         match node:
-            case ast.Call(func=ast.Attribute(owner, "append" | "extend" | "add" | "update")):
+            case ast.Call(func=ast.Attribute(owner, method)) if conventions.stores_arguments(method):
                 found.append(owner)
             case ast.Subscript(ctx=ast.Store()) as target:
                 found.append(target)

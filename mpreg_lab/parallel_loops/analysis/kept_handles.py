@@ -11,18 +11,10 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from types import FunctionType
 
+from mpreg_lab.libraries import catalog, conventions
+
 from .liveness import bound_by
 from .sources import source_of
-
-_MAKE_HANDLES = frozenset(
-    (
-        *("Popen", "Process", "Thread", "Timer", "Pool", "ThreadPool", "ThreadPoolExecutor", "ProcessPoolExecutor"),
-        *("TemporaryDirectory", "TemporaryFile", "NamedTemporaryFile", "SpooledTemporaryFile"),
-        *("urlopen", "connect", "create_connection", "socket"),
-    )
-)
-_HOLD_ARGUMENTS = ("dict", "list", "tuple", "partial")
-_ADD = ("append", "extend", "add", "update", "insert")
 
 
 def kept_handle(loop: ast.For, functions: Iterable[FunctionType]) -> str:
@@ -64,13 +56,12 @@ class _Flow:
             case ast.ListComp(part) | ast.DictComp(_, part):
                 return self._in_value(part, code)
             case ast.Call(ast.Name(name) | ast.Attribute(_, name), arguments, keywords):
-                holds = name[:1].isupper() or name in _HOLD_ARGUMENTS
-                given = [*arguments, *(each.value for each in keywords)] if holds else []
+                given = [*arguments, *(each.value for each in keywords)] if conventions.holds_arguments(name) else []
                 return self._in_result_of(name) or self.first(given, code)
         return ""
 
     def _in_result_of(self, name: str) -> str:
-        if name in self._with_destructor or (name in _MAKE_HANDLES and name not in self._functions):
+        if name in self._with_destructor or (catalog.makes_handle(name) and name not in self._functions):
             return name
         for function in self._functions.get(name, ()):
             source = source_of(function.__code__) if self._is_new(function) else None
@@ -104,7 +95,7 @@ def _stores_in(code: ast.AST) -> Iterator[tuple[str, ast.expr]]:
     """Yield the values that some code puts into an object, each with the variable that leads to that object."""
     for node in ast.walk(code):
         match node:
-            case ast.Call(ast.Attribute(owner, method), [*_, value]) if method in _ADD:
+            case ast.Call(ast.Attribute(owner, method), [*_, value]) if conventions.stores_arguments(method):
                 yield _variable_of(owner), value
             case ast.Assign([ast.Attribute(owner) | ast.Subscript(owner)], value):
                 yield _variable_of(owner), value

@@ -77,7 +77,7 @@ def test_a_loop_has_the_locale_that_its_function_has_set(notebook):
 
 
 HANDLES = """
-import subprocess, sys, tempfile, weakref
+import collections, subprocess, sys, tempfile, weakref
 from pathlib import Path
 def folder(n):
     made = tempfile.TemporaryDirectory(dir=".")
@@ -116,6 +116,12 @@ def processes():
     found = {}
     for n in range(3):
         found[n] = start(n)
+    return found
+def newest_first():
+    found = collections.deque()
+    for n in range(3):
+        process = start(n)
+        found.appendleft(process)
     return found
 def codes():
     return [slow(start(n).wait()) for n in range(1, 2)]
@@ -158,6 +164,15 @@ def test_a_function_returns_its_processes_and_starts_each_once(notebook):
 
     assert (kept.error, ended.printed, sorted(ended.files["started"].decode())) == (None, "[0, 0, 0]\n", [*"012"])
     assert (awaited.error, awaited.here) == (None, 0)
+
+
+def test_appendleft_keeps_a_process_as_append_does(notebook):
+    notebook.begin(HANDLES)
+
+    kept = notebook.run("%%mpreg_parallel --always\n_found = newest_first()")
+    ended = notebook.run("print([each.wait() for each in _found])")
+
+    assert (kept.error, ended.printed, sorted(ended.files["started"].decode())) == (None, "[0, 0, 0]\n", [*"012"])
 
 
 CACHED = """

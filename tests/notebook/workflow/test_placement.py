@@ -233,6 +233,7 @@ LEFT = "left = queue, list(items), list(pairs), int(rng.integers(100)), memo\nda
         ("same(sum(embed(x) for x in pairs) + 1)", False),
         ("same(list(map(embed, items)))", False),
         ("same(memo.setdefault(1, embed(2)))", False),
+        ("same(queue.remove(embed(queue[0])))", False),
         ("[same(draw(rng)) for _ in range(3)]", False),
         ("same(size_of(guarded))", False),
         ("same(both(embed(1), guarded))", False),
