@@ -247,7 +247,6 @@ SEES_ONLY = {
         "workflow.steps.text",
         "workflow.model",
         "types",
-        "support.timed_output",  # Under nbval, a view does not mark its saved copy.
     ),
     "examples": ("__init__", "examples"),
 }

@@ -122,7 +122,7 @@ def test_the_package_is_found_at_all():
             "from mpreg_lab.client.sync import Client",
             "notebook.widgets knows only notebook.widgets, errors, browser, system, view, "
             "workflow.record, workflow.steps.text, "
-            "workflow.model, types, support.timed_output; not client.sync",
+            "workflow.model, types; not client.sync",
         ),
         ("client/aio.py", "import websockets", "websockets may be imported by transport.websocket; not by client.aio"),
         ("engine/driver.py", "import dask.array", "dask may be imported by cluster.dask_pool; not by engine.driver"),

@@ -19,7 +19,6 @@ from mpreg_lab.cluster.local import Launched, LocalCluster
 from mpreg_lab.errors import ClusterStoppedError, MpregError
 from mpreg_lab.notebook.kernel.current_cell import release_with_cell
 from mpreg_lab.notebook.kernel.shell import notebook_shell
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.system.machine import usable_memory_bytes
 from mpreg_lab.view.cluster import ActionProgress, ActionRequest, cluster_html, cluster_text
 from mpreg_lab.view.cluster_status import ClusterStatus, Life, NodeState
@@ -123,8 +122,6 @@ class ClusterOutput:
 
 def _with_time(html: str) -> str:
     """Add the time to a static view, in a section that nbval does not compare."""
-    if is_in_nbval():  # Without our plugin, it would compare the time.
-        return html
     note = f"Saved view, as of {time.strftime('%Y-%m-%d %H:%M')}. Run the cell again for the current state."
     return f'{html.removesuffix("</div>")}<section class="mpreg-added"><small>{note}</small></section></div>'
 

@@ -19,7 +19,6 @@ from mpreg_lab.notebook.lineage.changed_inputs import check_cells
 from mpreg_lab.notebook.lineage.executions import Cell
 from mpreg_lab.notebook.lineage.lineage import Lineage
 from mpreg_lab.support.frames import importing_much
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.view.reports.html import graph_html, notebook_html
 from mpreg_lab.view.summaries.cell_lines import by_lines
 from mpreg_lab.view.summaries.notebook_cells import NotebookRecord, Todo
@@ -82,8 +81,7 @@ class NotebookGraph:
         release_with_cell(self.release)
         self._guard.draw(self._display_widget)
         self.update()
-        if not is_in_nbval():  # It would take an update for an output of a later cell.
-            self._lineage.listeners.append(self.update)
+        self._lineage.listeners.append(self.update)
 
     def _display_widget(self) -> None:
         with importing_much():

@@ -17,7 +17,6 @@ import ipywidgets
 import traitlets
 from IPython.core.getipython import get_ipython
 
-from mpreg_lab.support.timed_output import is_in_nbval
 from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.view.reports.saved_copies import marked
 
@@ -94,7 +93,7 @@ class View(anywidget.AnyWidget):
         Args:
             is_awaiting: Whether `offer_saved` replaces the output.
         """
-        if "text/html" not in bundle or is_in_nbval():  # Without our plugin, it would compare the mark.
+        if "text/html" not in bundle:
             return bundle
         return bundle | {"text/html": marked(bundle["text/html"], self._comm_id, is_awaiting=is_awaiting)}
 
