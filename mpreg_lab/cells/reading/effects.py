@@ -130,7 +130,7 @@ class Effects:
         printing: Its calls that print.
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
-        formula_names: For each function, the variables that only a formula in its arguments names.
+        formula_names: For each function, the variables that only its queries, or a formula in its arguments, name.
         compared: The objects that its functions compare or look up by identity, and get from several arguments or
             variables.
         compares_with_module: Whether one of these variables is that of a module.
@@ -1118,11 +1118,20 @@ class Reader:
                 columns = self._columns_given_to(call) if is_listed else ()
                 names += [word for word in _WORD.findall(text) if word not in columns]
         for name in names:
-            if not self._calls and (name in self.variables or name in self._existing.namespace):
+            if name not in self.variables and name not in self._existing.namespace:
+                continue
+            if not self._calls:
                 self.on_name(self._name(name, call.node))
                 if call.name in ("query", "eval"):
                     self._act(Act.NEEDS_NAMESPACE)
+            elif call.name in ("query", "eval", "sql") and self._is_global_of_own_function(name):
+                # Otherwise, the function would get the value that the variable had before the cell.
+                self._effects.formula_names.setdefault(self._calls[-1], set()).add(name)
         self._read_formulas(call, is_code=evaluates or bool(catalog.evaluates_texts(call.origin)))
+
+    def _is_global_of_own_function(self, name: str) -> bool:
+        code, frame = self._calls[-1], self._frame
+        return code.is_plain and code.node is not None and frame.module is None and name not in frame.names
 
     def _read_formulas(self, call: LibraryCall, *, is_code: bool) -> None:
         """Note a call that needs variables which only a text names. A step that is just this call would lack them."""
