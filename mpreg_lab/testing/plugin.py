@@ -68,7 +68,7 @@ def pytest_collectstart(collector: pytest.Collector) -> None:
 
 
 def pytest_itemcollected(item: Any) -> None:
-    """Let nbval ignore progress, messages and the division of cells into steps, in notebooks that use them."""
+    """Let nbval compare the data of views, and ignore progress and messages, in notebooks that use them."""
     if not hasattr(item.parent, "sanitize_patterns") or not hasattr(item, "compare_outputs"):
         return
     from .plain_cells import has_cell_magic, is_plain, uses_package

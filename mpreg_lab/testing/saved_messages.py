@@ -17,7 +17,7 @@ from mpreg_lab.workflow.warning_places import OWN_PLACE
 Output = Mapping[str, Any]
 
 _PLACE = r"lines? \d[^\n]*?"
-SEED_WARNING = r"RuntimeWarning: .*(?:because a seed ends with its work|seeds the global generator of polars on each)"
+_SEED_WARNING = r"RuntimeWarning: .*(?:because a seed ends with its work|seeds the global generator of polars on each)"
 IN_NOTEBOOK = rf"{_PLACE}, so the (?:cell runs in the notebook up to line \d|notebook runs lines? \d.* itself)"
 _STOPPED = r"The cluster '.*' was stopped(?: and replaced|: no variable holds it any more)\."
 _OF_ASSIGNMENT = (
@@ -60,7 +60,7 @@ NOTES = (
     r".* ran in the notebook, before the load[,.] ",
     r"line \d+: each request (?:starts with a copy of|repeats this seed,) ",
     # Warnings that a result may differ. The result itself is compared.
-    rf".*{SEED_WARNING}",
+    rf".*{_SEED_WARNING}",
     r"line \d+ (?:works on a copy of '|may change '\w+' in a function, which has a copy, )",
     r"The random generators of the notebook do not continue from this cell: ",
     r"'\w+' is the step further down, ",
@@ -96,7 +96,7 @@ def without_messages(
     warnings = [(output, reworded(text)) for output in new for text in _warnings([output])]
     if warnings:
         saved = [changed(each, text=reworded(each["text"])) if "text" in each else each for each in saved]
-    # A kernel under nbval prints the warnings that are highlighted, and so does a cell that redirects its output.
+    # A cell that redirects its output prints the warnings that are otherwise highlighted.
     known = "\n".join([*map(reworded, _warnings(saved)), *(output.get("text", "") for output in saved)])
     added = [output for output, text in warnings if text not in known and not _is_note(output)]
     return [*_without(new, _warnings(saved)), *added], _without(saved, [text for _, text in warnings])

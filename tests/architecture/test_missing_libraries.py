@@ -19,7 +19,7 @@ if __name__ == "__main__":
         with LocalCluster(2, processes=processes) as cluster:
             run = cluster.run(Workflow([Step("a", "echo", ([1, 2],))]))
             assert cluster.submit(len, run["a"]).result() == 2
-    assert "echo" in run._repr_mimebundle_()["text/html"]
+    assert "echo" in run._repr_mimebundle_()[0]["text/html"]
     print(run)
 """
 

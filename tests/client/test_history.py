@@ -153,7 +153,7 @@ def test_a_run_can_be_saved_to_a_file_and_loaded(client: Client, tmp_path: Path)
     assert again.record.began_at == run.record.began_at
     assert again.results == run.results
     assert again["total"] == 3
-    assert again._repr_mimebundle_()["text/html"] == run._repr_mimebundle_()["text/html"]
+    assert again._repr_mimebundle_()[0]["text/html"] == run._repr_mimebundle_()[0]["text/html"]
     assert again.to_json() == text
 
 

@@ -260,7 +260,6 @@ class _SavedCell(IPyNbCell):
 def nbval_difference(code: str, seen: Seen, saved: list[Output]) -> str:
     """Return why nbval, with the plugin of the package, fails a cell. Empty: it passes."""
     cell = type.__call__(_SavedCell, code)  # pytest reserves the ordinary call for its collectors.
-    new = [output | {"metadata": seen.metadata} for output in seen.outputs]
-    if cell.compare_outputs(*(coalesce_streams(nbformat.from_dict(each)) for each in (new, saved))):
+    if cell.compare_outputs(*(coalesce_streams(nbformat.from_dict(each)) for each in (seen.outputs, saved))):
         return ""
     return cell.difference or cell.comparison_traceback[0]

@@ -176,6 +176,8 @@ def _apply(kind: str, content: dict[str, Any], outputs: list[Output]) -> None:
             if output.get("display_id") == display:
                 output["data"] = content["data"]
     elif kind in ("display_data", "execute_result"):
-        outputs.append({"output_type": kind, "data": content["data"], "display_id": display})
+        outputs.append(
+            {"output_type": kind, "data": content["data"], "metadata": content["metadata"], "display_id": display}
+        )
     elif kind in ("stream", "error"):
         outputs.append({"output_type": kind, **content})

@@ -87,7 +87,7 @@ def observe(names_in_run: list[str]) -> None:
     namespace = get_ipython().user_ns
     values = {name: value for name, value in namespace.items() if name not in _start["names"] and name[0] != "_"}
     run = values.pop("run", None)
-    steps, metadata, is_in_order = [], {}, False
+    steps, is_in_order = [], False
     if run is not _last_run[0] and hasattr(run, "record"):
         _last_run[0] = run
         is_in_order = type(run).__name__ == "CellRun"
@@ -95,13 +95,8 @@ def observe(names_in_run: list[str]) -> None:
         # The cache knows the lines of a cell in order by the names that they have in the runs of its stretches.
         stretches = list(filter(None, (each() for each in run._ended.runs))) if is_in_order else []
         steps = [step for each in stretches or [run] for step in _steps(each.record)]
-        metadata = _metadata_under_nbval(run)
-    elif type(shown := get_ipython().last_execution_result.result).__module__.startswith("mpreg_lab."):
-        metadata = _metadata_under_nbval(shown)  # That of a dry run.
     variables = {name: _shortened(describe(value)) for name, value in values.items() if not isinstance(value, _CODE)}
-    _answer(
-        {"variables": variables, "files": _files(), "steps": steps, "metadata": metadata, "is_in_order": is_in_order}
-    )
+    _answer({"variables": variables, "files": _files(), "steps": steps, "is_in_order": is_in_order})
 
 
 def describe(value: Any, depth: int = 0) -> str:
@@ -174,16 +169,6 @@ def _results(run: Any, names: list[str]) -> dict[str, object]:
         except Exception:  # noqa: BLE001  # Not a name of the run, or its step has failed.
             continue
     return results
-
-
-def _metadata_under_nbval(run: Any) -> dict[str, Any]:
-    """Return what the output of a run tells the plugin. The cells themselves run as they do for users."""
-    os.environ["PYTEST_CURRENT_TEST"] = "gate.ipynb::Cell 1"
-    try:
-        bundle = getattr(run, "_repr_mimebundle_", getattr(run, "_repr_html_", dict))()
-    finally:
-        del os.environ["PYTEST_CURRENT_TEST"]
-    return bundle[1] if isinstance(bundle, tuple) else {}
 
 
 def _steps(record: Any) -> list[dict[str, Any]]:

@@ -46,7 +46,6 @@ class Seen:
         variables: Descriptions of all variables after it. Without `--assign`, these include the results of its run.
         files: The same for the files in the folder of the program.
         steps: Those of its run: see `probe`.
-        metadata: What the saved view of that run has under nbval.
         is_in_order: Whether the notebook has run it in order.
     """
 
@@ -58,7 +57,6 @@ class Seen:
     variables: dict[str, str] = field(default_factory=dict)
     files: dict[str, str] = field(default_factory=dict)
     steps: list[dict[str, Any]] = field(default_factory=list)
-    metadata: dict[str, Any] = field(default_factory=dict)
     is_in_order: bool = False
 
     @property
@@ -141,7 +139,7 @@ def _run_cell(cell: Cell, code: str, kernel: Kernel) -> Seen:
     reads_run = flags is not None and not {"--assign", "--dry-run"} & set(flags)
     state = kernel.ask("observe", sorted(words_of(code)) if reads_run else [])
     seen = Seen(**_steady(state, kernel))
-    outputs = _steady([_as_under_nbval(output) for output in outputs if not _depends_on_time(output)], kernel)
+    outputs = _steady([_as_printed(output) for output in outputs if not _depends_on_time(output)], kernel)
     for output in outputs:
         if output["output_type"] == "error":
             seen.error, seen.error_text = output["ename"], output["evalue"]
@@ -168,8 +166,8 @@ def _depends_on_time(output: Output) -> bool:
     return is_progress or html.startswith('<div class="mpreg-advice')
 
 
-def _as_under_nbval(output: Output) -> Output:
-    """Return a highlighted warning as the print that it is under nbval."""
+def _as_printed(output: Output) -> Output:
+    """Return a highlighted warning as a print, which it is without a notebook."""
     data = output.get("data", {})
     if not data.get("text/html", "").startswith('<div class="mpreg-warning'):
         return output
@@ -201,4 +199,5 @@ def _as_saved(outputs: list[Output]) -> Iterable[Output]:
     for output in sorted(outputs, key=_is_saved_view):
         if "data" in output:
             texts = {kind: text for kind, text in output["data"].items() if kind.startswith("text/")}
-            yield {"output_type": "display_data", "data": texts}
+            own = {key: value for key, value in output.get("metadata", {}).items() if key == "mpreg_lab"}
+            yield {"output_type": "display_data", "data": texts} | ({"metadata": own} if own else {})

@@ -42,7 +42,7 @@ def test_text_that_looks_like_a_formula_stays_text_in_all_outputs(text):
         run = cluster.run(Workflow([Step(text, "fail", (text,))]), check=False)
         shown = (cluster, cluster.view(), cluster.runs, run.compare(other), WorkflowPreview(run.workflow))
         table = COMMANDS["nodes"].call(Notebook({}), [])
-        outputs = [run._repr_mimebundle_()["text/html"], *(value._repr_html_() for value in (*shown, table))]
+        outputs = [run._repr_mimebundle_()[0]["text/html"], *(value._repr_html_() for value in (*shown, table))]
 
     for html in map(Texts, outputs):
         assert text in html.ignored

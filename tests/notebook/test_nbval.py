@@ -11,7 +11,6 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
-from mpreg_lab.testing.saved_views import Row, SavedView, leave_out_stages
 from scripts.notebooks import SHOWS_PROGRESS, execute
 
 ROOT = Path(__file__).parents[2]
@@ -152,16 +151,17 @@ REAL_DIFFERENCES = {
 def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     for path in Path(__file__).parent.glob("stages_by_*.ipynb"):
         shutil.copy(path, tmp_path)
-    edited = nbformat.read(tmp_path / "stages_by_1_5_0.ipynb", as_version=4)
+    earlier = nbformat.read(tmp_path / "stages_by_1_5_0.ipynb", as_version=4)
     # A cell that assigns shows no results, and most of these edits only change those.
-    edited.cells[0].source += "\n%mpreg config assign off"
+    earlier.cells[0].source += "\n%mpreg config assign off"
+    (tmp_path / "saving").mkdir()
+    edited = execute(earlier, tmp_path / "saving")
     for number, (old, new) in REAL_DIFFERENCES.items():
         assert old in edited.cells[number].source
         edited.cells[number].source = edited.cells[number].source.replace(old, new)
-    view = edited.cells[10].outputs[-1].data
-    view["text/html"] = view["text/html"].replace("◆ cached", "✓ done")
-    result = edited.cells[14].outputs[-1].data
-    result["text/html"] = result["text/html"].replace(">9</pre>", ">8</pre>")
+    for number, part, old, new in ((10, "steps", "cached", "done"), (14, "results", "9", "8")):
+        compared = edited.cells[number].outputs[-1].metadata["mpreg_lab"]
+        compared[part] = [text.replace(old, new) for text in compared[part]]
     nbformat.write(edited, tmp_path / "edited.ipynb")
     expected = {("edited", number) for number in (*REAL_DIFFERENCES, 2, 10, 14)}  # Cell 2 shows the run of cell 1.
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
@@ -174,25 +174,3 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
     assert f"{2 * len(edited.cells) - len(expected)} passed" in ran.stdout
-
-
-@pytest.mark.parametrize(
-    ("code", "name", "is_stage"),
-    [
-        ('"warm" if t > 20 else "cold"', "'warm' if t > 20 else 'cold'", True),
-        ("t or -1", "t or -1 (2)", True),
-        ("fit(t, 1e-3, 0xFF)", "fit(t, 0.001, 255)", True),
-        ('find(r"\\d", "#")[0]', "(find('\\\\d', '#')[0])", True),
-        ("t @ weights + offset", "t @ weig…", True),
-        ("t * 2", "t * 3", False),
-        ("t * 2", "t", False),
-    ],
-)
-def test_a_saved_stage_is_any_expression_of_a_loop(code: str, name: str, is_stage: bool):
-    source = f"%%mpreg_workflow\n%matplotlib inline\nfor t in ts:\n    out.append({code})"
-    new = SavedView("text/html", "")
-    saved = SavedView("text/html", "", [Row(f"{name}[0] (t=1)", "done", "")])
-
-    leave_out_stages(new, saved, (), ["%%bash\nfor a in b; do", source])
-
-    assert (new.text() == saved.text()) == is_stage

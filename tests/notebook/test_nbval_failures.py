@@ -9,7 +9,7 @@ import nbformat
 import pytest
 from nbformat.v4 import new_code_cell, new_notebook
 
-from scripts.notebooks import execute
+from scripts.notebooks import SHOWS_PROGRESS, execute
 from tests.support.environments import ROOT
 
 SETUP = """%load_ext mpreg_lab
@@ -37,13 +37,24 @@ SUCCEEDING = [
     "%%mpreg -o run\nprint(N)",
     "run",
 ]
+SLOW = """
+from mpreg_lab.notebook.display.run_display import RunDisplay, is_wanted
+run = cluster.run(Workflow([Step('f', 'twice', (N,))]))
+live = RunDisplay(run)
+live.display()
+if is_wanted():
+    live._show_note()
+run"""
+"""As in a slow cell, the saved view takes the place of a note, whose metadata cannot change."""
 
 
 @pytest.mark.slow
 def test_each_cell_passes_until_a_setting_changes_its_view(tmp_path):
     cells = [new_code_cell(code, metadata={"tags": ["raises-exception"]}) for code in RAISING]
     cells += map(new_code_cell, SUCCEEDING)
+    cells.append(new_code_cell(SLOW, metadata={"tags": [SHOWS_PROGRESS]}))
     saved = execute(new_notebook(cells=[new_code_cell(SETUP), *cells]), tmp_path)
+    assert not saved.cells[-1].outputs[-1].metadata
     nbformat.write(saved, tmp_path / "same.ipynb")
     saved.cells[0].source = SETUP.replace("N = 1", "N = 2")
     nbformat.write(saved, tmp_path / "edited.ipynb")

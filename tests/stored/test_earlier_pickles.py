@@ -21,7 +21,7 @@ def test_the_pickled_runs_of_a_release_have_all_attributes_and_views(release):
             for old, current in ((run, new), (run.record, new.record), (run.record.table, new.record.table)):
                 assert [name for name in vars(current) if not hasattr(old, name)] == []
             assert list(run.frame()["status"]) == ["done"] * steps
-            assert "square" in run._repr_mimebundle_()["text/html"]
+            assert "square" in run._repr_mimebundle_()[0]["text/html"]
     assert pairs[1][1]["a"] == 16
 
 

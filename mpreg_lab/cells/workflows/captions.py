@@ -167,7 +167,7 @@ def _arguments(line: Line) -> dict[str, str]:
 
 
 def _of_joined(source: Source, statements: Sequence[ast.stmt], namespace: Mapping[str, object]) -> CellLine:
-    """Label joined lines with the one that matters most. Their title, which nbval compares, has the first one."""
+    """Label joined lines with the one that matters most. Their title has the first one."""
     caption = _of_statements(source, statements)
     if not caption.below:  # They are one line, which the label has whole.
         return caption

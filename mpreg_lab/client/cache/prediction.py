@@ -8,7 +8,6 @@ from statistics import fmean
 from typing import TYPE_CHECKING, Any
 
 from mpreg_lab import terminal
-from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.view_guard import guard_of
 from mpreg_lab.types import ByName, FunctionName, StepName
 from mpreg_lab.view.formats.style import counted, duration, line
@@ -115,11 +114,16 @@ class Prediction:
         more = [f"  and {counted(len(rows) - _MOST_REASONS, 'other reason')}"] if len(rows) > _MOST_REASONS else []
         return terminal.readable("\n".join([self._outlook().headline, *texts, *more]))
 
-    def _repr_html_(self) -> Any:
+    def _repr_html_(self) -> str | None:
         from mpreg_lab.view.reports.html import run_html
 
-        html = guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
-        return with_hints(html, self.record)
+        return guard_of(self).draw(run_html, self._drawn, {}, begun=False, outlook=self._outlook())
+
+    def _repr_mimebundle_(self, **_: Any) -> Any:
+        """Return only the metadata. IPython adds the HTML and the text."""
+        from mpreg_lab.view.reports.compared import metadata_of_plan
+
+        return {}, guard_of(self).draw(metadata_of_plan, self._drawn, self._outlook().states) or {}
 
     def _outlook(self) -> Outlook:
         name = f"{line(self.record.name)}, " if self.record.name else ""

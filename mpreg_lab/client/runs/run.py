@@ -83,7 +83,6 @@ from .code_versions import note_unmodified, note_versions
 from .completion import Completion
 from .failed_items import debug_note, set_note
 from .moved_arguments import W, with_loaded_arguments
-from .nbval_hints import with_hints
 from .rerun import Rerun, warn_of_rerun
 from .reuse import Origins, Reuse
 from .run_errors import RunErrors
@@ -934,7 +933,8 @@ class Run(SavedRun):
             raise NotImplementedError
 
     def _repr_mimebundle_(self, **_: Any) -> Any:
-        return with_hints(frontend().output_of_run(self, self._bundle()), self.record)
+        bundle, metadata = self._output()
+        return frontend().output_of_run(self, bundle), metadata
 
     def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables | None:
         from .variables import RunVariables

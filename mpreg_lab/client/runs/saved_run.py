@@ -6,6 +6,7 @@ import logging
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import copy_context
 from decimal import Decimal
+from functools import cache
 from os import PathLike
 from typing import TYPE_CHECKING, Any, Self
 
@@ -43,7 +44,6 @@ from mpreg_lab.workflow.steps.names import by_name
 from mpreg_lab.workflow.steps.notices import Notice
 
 from .cell_results import figures_in, is_worth_showing
-from .nbval_hints import with_hints
 
 if TYPE_CHECKING:
     from pandas import DataFrame
@@ -51,6 +51,7 @@ if TYPE_CHECKING:
     from mpreg_lab.client.debug import StepCall
     from mpreg_lab.client.profiling import Profile
     from mpreg_lab.view.reports.compare import Comparison
+    from mpreg_lab.view.reports.compared import Metadata
     from mpreg_lab.view.reports.results_tab import SavedVariables
 
 AnyPath = str | PathLike[str] | None
@@ -499,26 +500,45 @@ class SavedRun:
     def _text(self, kind: str) -> str:
         return f"{kind}({by_lines(self.record).summary})"
 
-    def _repr_mimebundle_(self, **_: Any) -> Any:
-        return with_hints(self._bundle(), self.record)
+    def _repr_mimebundle_(self, **_: Any) -> tuple[dict[str, str], Metadata]:
+        return self._output()
 
     def _bundle(self) -> dict[str, str]:
-        """Return the output for a notebook, by MIME type."""
-        guard = guard_of(self)
-        bundle = None if self.plain else guard.draw(self._html_bundle)
-        return bundle or {"text/plain": guard.write(self._plain_text) or self.record.summary}
+        """Return the data of an output that may be updated, by MIME type. It can have no metadata."""
+        return self._view(cache(self._visible))
 
-    def _plain_text(self) -> str:
+    def _output(self) -> tuple[dict[str, str], Metadata]:
+        """Return the data and the metadata of an output that is final."""
+        has_ended = self.record.status is not RunStatus.RUNNING
+        visible = cache(self._visible)  # Large results are loaded for each view.
+        bundle = self._view(visible)
+        text = None if "text/html" in bundle else bundle["text/plain"]
+        metadata = guard_of(self).write(lambda: self._metadata(*visible(), text)) if has_ended else None
+        return bundle, metadata or {}
+
+    def _visible(self) -> tuple[RunRecord, Mapping[str, object]]:
+        record = self._drawn
+        return record, visible_results(record, self.shown_results(), has_output=self.cell_has_output)
+
+    def _view(self, visible: Callable[[], tuple[RunRecord, Mapping[str, object]]]) -> dict[str, str]:
+        guard = guard_of(self)
+        bundle = None if self.plain else guard.draw(lambda: self._html_bundle(*visible()))
+        return bundle or {"text/plain": guard.write(lambda: self._plain_text(*visible())) or self.record.summary}
+
+    def _metadata(self, record: RunRecord, results: Mapping[str, object], text: str | None) -> Metadata:
+        from mpreg_lab.view.reports.compared import metadata_of_run
+
+        with DRAWING:
+            return metadata_of_run(record, results, text)
+
+    def _plain_text(self, record: RunRecord, results: Mapping[str, object]) -> str:
         from mpreg_lab.view.reports.text import run_text
 
-        record = self._drawn
-        return run_text(record, visible_results(record, self.shown_results(), has_output=self.cell_has_output))
+        return run_text(record, results)
 
-    def _html_bundle(self) -> dict[str, str]:
+    def _html_bundle(self, record: RunRecord, results: Mapping[str, object]) -> dict[str, str]:
         from mpreg_lab.view.reports.html import run_html
 
-        record = self._drawn
-        results = visible_results(record, self.shown_results(), has_output=self.cell_has_output)
         variables = self._saved_variables(record, is_report=False)
         with DRAWING:
             html = run_html(record, results, is_folded=self.is_folded, variables=variables)

@@ -29,7 +29,6 @@ from mpreg_lab import runtime, terminal
 from mpreg_lab.client.calls.open_run import OpenRun
 from mpreg_lab.client.calls.progress import MOMENT_S, is_wanted
 from mpreg_lab.client.runs.intermediates import computed_again, is_released
-from mpreg_lab.client.runs.nbval_hints import with_hints
 from mpreg_lab.client.runs.previews import early_results, is_shown_when_opened
 from mpreg_lab.client.runs.run import Run, start_rerun
 from mpreg_lab.client.runs.saved_run import DRAWING, OtherRun
@@ -49,6 +48,7 @@ from mpreg_lab.system import IN_BROWSER
 from mpreg_lab.types import StepName
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, rendered
+from mpreg_lab.view.reports.compared import KEY, MIME_TYPE, Metadata, metadata_of_plan
 from mpreg_lab.view.reports.html import note_html, run_html, timing, without_math
 from mpreg_lab.view.reports.state import headline
 from mpreg_lab.view.summaries.cell_lines import by_lines
@@ -87,9 +87,12 @@ class WorkflowPreview:
         depth = len(levels(sketch(self.workflow)))
         return f"{self.workflow!r}, {counted(depth, 'level')}, not run"
 
-    def _repr_html_(self) -> Any:
-        html = guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
-        return with_hints(html, self.record)
+    def _repr_html_(self) -> str | None:
+        return guard_of(self).draw(lambda: run_html(by_lines(self.record), {}, begun=False))
+
+    def _repr_mimebundle_(self, **_: Any) -> Any:
+        """Return only the metadata. IPython adds the HTML and the text."""
+        return {}, guard_of(self).draw(lambda: metadata_of_plan(by_lines(self.record))) or {}
 
 
 class RunDisplay:
@@ -229,7 +232,9 @@ class RunDisplay:
         if not self._note.is_shown:
             return False
         self.has_static_output = True
-        self.take_note().show(self._run._bundle())
+        bundle, metadata = self._run._output()
+        compared: dict[str, Any] = {MIME_TYPE: metadata[KEY]} if metadata else {}
+        self.take_note().show(bundle | compared)
         return True
 
     def take_note(self) -> CellOutput:
@@ -347,11 +352,11 @@ class RunDisplay:
         run.cell_has_output = True
         run.is_folded = settings.current.finished == "folded"
         try:
-            static = _bundle(run, warning if self.earlier_outputs is not None else warning or "Re-run")
+            bundle, metadata = run._output()
         finally:
             run.cell_has_output = False  # Other cells can display it too.
         if self.earlier_outputs is None:
-            self._again.show(static)
+            self._again.show(_with_head(bundle, warning or "Re-run"))
             output.write_rest(run.record.table.printed.copy())
         else:
             self._again = CellOutput(self.view, is_late=True)
@@ -359,7 +364,7 @@ class RunDisplay:
             for repeat in self.earlier_outputs:
                 repeat()
             self.add_output()
-            outlets.show(self.view.as_copy(static), raw=True)
+            outlets.show(self.view.as_copy(_with_head(bundle, warning)), metadata=metadata, raw=True)
             output.write_rest(run._whole_output())
         terminal.stdout().flush()
 
@@ -628,7 +633,7 @@ class CellOutput:
         Args:
             on_success: Displays its end instead if it succeeds. It is called in the context of the cell.
         """
-        begun = _bundle(run, said)
+        begun = _with_head(run._bundle(), said)
         if "text/html" in begun and not run.done:
             inner = begun["text/html"].removesuffix("</div>")
             begun["text/html"] = f"{inner}<div><small>{timing(_as_of())}</small></div></div>"
@@ -638,7 +643,7 @@ class CellOutput:
             if on_success is not None and run.status is RunStatus.DONE:
                 self._cell.copy().run(on_success)
                 return
-            ended = _bundle(run, said)
+            ended = _with_head(run._bundle(), said)
             if self._shown is begun:
                 self.show(ended)
                 if view is not None:
@@ -664,8 +669,7 @@ def _as_of() -> str:
     )
 
 
-def _bundle(run: Run, said: str) -> dict[str, str]:
-    bundle = run._bundle()
+def _with_head(bundle: dict[str, str], said: str) -> dict[str, str]:
     if not said:
         return bundle
     text = {"text/plain": f"{said}: {bundle['text/plain']}"}
@@ -931,6 +935,9 @@ class _CallsOfLibrary(OpenRun):
 
     def _names_here(self) -> Iterable[str]:
         return ()
+
+    def _metadata(self, *_: object) -> Metadata:
+        return {KEY: {}}  # Only a slow cell shows this run, so nbval must compare nothing.
 
     def _is_cancelled(self, record: RunRecord) -> bool:
         # Libraries only cancel calls after an error, a timeout or an interrupt.

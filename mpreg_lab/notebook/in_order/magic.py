@@ -104,7 +104,8 @@ class CellInOrder:
     def _conclude(self, run: CellRun, ending: Ending, notebook: Notebook) -> Any:
         __tracebackhide__ = True
         if not notebook.silent and self._live is None:
-            outlets.show(run._bundle(), raw=True)
+            bundle, metadata = run._output()
+            outlets.show(bundle, metadata=metadata, raw=True)
         if ending.failure is None:
             return ending.value
         error = ending.failure.error

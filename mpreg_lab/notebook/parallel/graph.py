@@ -182,7 +182,8 @@ class CellGraph:
         if self._live is not None:
             self._live.show_end(run)
         elif self._is_shown:
-            outlets.show(run._bundle(), raw=True)
+            bundle, metadata = run._output()
+            outlets.show(bundle, metadata=metadata, raw=True)
 
 
 def _call_on_error(result: ExecutionResult, callback: Callable[[], None], undo: ExitStack) -> None:

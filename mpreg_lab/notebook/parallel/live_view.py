@@ -14,7 +14,7 @@ from mpreg_lab.notebook.display.run_display import EVERY_S, CellOutput, graph_vi
 from mpreg_lab.notebook.kernel import current_cell
 from mpreg_lab.notebook.kernel.busy_cell import early_messages
 from mpreg_lab.notebook.output import kept_output, outlets
-from mpreg_lab.support.timed_output import is_in_nbval
+from mpreg_lab.view.reports.compared import IN_ORDER
 from mpreg_lab.view.summaries.statements import ObservedRecord
 
 from .header import CellHeader
@@ -88,10 +88,10 @@ class LiveView:
 
     def _display(self) -> None:
         bundle, metadata = self._view._repr_mimebundle_()  # type: ignore[misc]  # anywidget has no hints here
-        outlets.show(bundle | {"text/plain": ""}, metadata=metadata, raw=True)
+        # The output below is updated, so it can have no metadata.
+        outlets.show(bundle | {"text/plain": ""}, metadata=metadata | IN_ORDER, raw=True)
         self._saved = CellOutput()
-        if not is_in_nbval():  # It ignores the update of an output.
-            self._saved.show(in_progress("The cell was running"), awaits=self._view)
+        self._saved.show(in_progress("The cell was running"), awaits=self._view)
 
     def _follow(self, stopped: threading.Event) -> None:
         shown: object = None

@@ -22,6 +22,7 @@ from mpreg_lab.view.formats.excerpts import Excerpt, excerpt_of
 from mpreg_lab.view.formats.exports import Export, Target
 from mpreg_lab.view.formats.style import counted, line
 from mpreg_lab.view.formats.values import Rendered, masked, rendered
+from mpreg_lab.view.reports.compared import IN_ORDER, Metadata
 from mpreg_lab.view.reports.results_tab import (
     ResultsPage,
     ResultsQuery,
@@ -258,6 +259,9 @@ class ObservedRun(SavedRun):
 
     def _saved_variables(self, record: RunRecord, *, is_report: bool) -> SavedVariables:
         return self._variables.saved(self.record)
+
+    def _metadata(self, *_: object) -> Metadata:
+        return IN_ORDER
 
     def _call_of(self, name: str | None, function: object) -> StepCall:
         raise DebugError("IPython has run the lines of this cell. Use %debug after an error, or %prun for a profile")

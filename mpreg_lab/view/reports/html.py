@@ -2,7 +2,7 @@
 
 Saved widget state would be large and need scripts. PNG images cannot be scaled or searched, and would need matplotlib.
 So images are SVG, in `<img>` elements, because untrusted notebooks remove inline SVG. The saved output has no style
-sheets or addresses. What else differs between runs is marked with a class, so that nbval can ignore it.
+sheets or addresses. What else differs between runs is marked with a class. nbval compares the data of `compared`.
 """
 
 from __future__ import annotations
@@ -59,8 +59,8 @@ from .state import headline, partial_line, planned, took
 if TYPE_CHECKING:
     import pandas as pd
 
-_RESULTS = 20
-_STEPS = 200
+MOST_RESULTS = 20
+MOST_STEPS = 200
 _EVENTS = 50
 _REASONS = 8
 _UNSCROLLED = 12
@@ -68,7 +68,7 @@ _UNSCROLLED = 12
 _CHARTED = 2000
 """Runs with more steps are saved without a timeline, because each bar adds 60 bytes to the notebook."""
 _PAGE_PX = 930.0
-_TEXT = 2000
+MOST_CHARACTERS = 2000
 """The maximum number of characters of a result, of a traceback, and of the output of a step."""
 _MONO = "margin:4px 0;white-space:pre-wrap;word-break:normal"
 _WARNING = "margin:4px 0;padding:4px 8px;border-left:3px solid #e69f00;background:rgb(230 159 0/16%)"
@@ -152,8 +152,8 @@ def _outline(record: RunRecord) -> str:
             notes = [counted(len(group.steps), "step")] if (group := group_of.get(table.names[row])) else []
             notes += [f"uses {listed(needs, 8)}"] if needs else []
             lines[name] = f"{text}  # {', '.join(notes)}" if notes else text
-    more = [f"# and {len(lines) - _STEPS:,} more"] if len(lines) > _STEPS else []
-    return "\n".join([*islice(lines.values(), _STEPS), *more])
+    more = [f"# and {len(lines) - MOST_STEPS:,} more"] if len(lines) > MOST_STEPS else []
+    return "\n".join([*islice(lines.values(), MOST_STEPS), *more])
 
 
 def run_html(
@@ -184,13 +184,12 @@ def run_html(
         One `<div class="mpreg-run-static">`. Data that differs between runs is in an `<img class="mpreg-timing" …>` or
         a `<span class="mpreg-timing">…</span>`, so that comparisons of outputs can ignore it.
     """
-    steps = [StepRecord(record.table, row) for row in range(min(len(record.table), _STEPS))]
+    steps = [StepRecord(record.table, row) for row in range(min(len(record.table), MOST_STEPS))]
     labelled = labelled_results(record, results, in_full=rich)
     variables = variables or SavedVariables()
-    first_results = dict(islice(labelled.items(), _RESULTS))
+    first_results = dict(islice(labelled.items(), MOST_RESULTS))
     further_charts = {name: chart for name, chart in variables.charts.items() if name not in first_results}
     failures = failure_groups(record)
-    # One element for both: incidents differ between runs, and nbval would count a second one as a difference.
     time_and_incidents = " · ".join(filter(None, (took(record), incidents(record))))
     time = f" {timing(time_and_incidents)}" if time_and_incidents else ""
     head = outlook.headline if outlook else headline(record) if begun else planned(record)
@@ -200,8 +199,8 @@ def run_html(
         _why(record) if begun else "",
         _graph(record, outlook, is_timed=begun, is_report=rich) if steps else "",
         _reasons(record, outlook.reasons) if outlook else "",
-        *(_error(record, group) for group in failures[:_RESULTS]),
-        _more(len(failures) - _RESULTS, "error"),
+        *(_error(record, group) for group in failures[:MOST_RESULTS]),
+        _more(len(failures) - MOST_RESULTS, "error"),
         _variables(variables),
         *(_sweep(variable_of(record, name), chart, has_title=True) for name, chart in further_charts.items()),
         _unplotted([line(variable_of(record, name)) for name in variables.unplotted], is_report=rich),
@@ -210,7 +209,7 @@ def run_html(
             + _sweep(name, variables.charts.get(name) or chart_of_result(record, name, results))
             for name, value in first_results.items()
         ),
-        _more(len(results) - _RESULTS, "result"),
+        _more(len(results) - MOST_RESULTS, "result"),
         *(f'<div><img alt="Figure {number}" src="{escape(uri)}"></div>' for number, uri in enumerate(figures, 1)),
     ]
     sections = [
@@ -312,11 +311,12 @@ def _with_code(text: str) -> str:
 def _error(record: RunRecord, group: FailureGroup) -> str:
     name, failure = record.table.names[group.steps[0]], record.table.failure[group.steps[0]]
     head = f"{MARK[StepStatus.FAILED]} {escape(line(record.title(name)))}</b> {escape(line(failure.type_name))}: "
-    text = f'<div style="margin-top:8px"><b>{head}{escape(clip(Mask().message(plain(failure.message)), _TEXT))}</div>'
+    message = clip(Mask().message(plain(failure.message)), MOST_CHARACTERS)
+    text = f'<div style="margin-top:8px"><b>{head}{escape(message)}</div>'
     text += f'<div style="white-space:pre-wrap">{escape(chr(10).join(group.others))}</div>' if group.others else ""
     if len(parts := trace_parts(trace := Mask().message(plain(failure.traceback)))) > 1:
         text += _pre(str(own_frame(trace) or ""))
-    return text + (_folded("Traceback", _pre(folded_trace(parts)[-_TEXT:])) if trace else "")
+    return text + (_folded("Traceback", _pre(folded_trace(parts)[-MOST_CHARACTERS:])) if trace else "")
 
 
 def _titled(name: str, preview: Preview, body: str) -> str:
@@ -331,9 +331,13 @@ def _shown(name: str, value: object, *, rich: bool) -> str:
         return _result(name, masked(table, name), limit, spreads) + _pictures(name, value)
     if rich or is_picture(value):
         return _rich_result(name, value)
-    rounded = masked(rounded_preview(value, _TEXT), name)
-    preview = result_preview(value, _TEXT, name) if rounded.rows else rounded
-    return _result(name, preview, spreads=spreads, rounded=rounded) + _pictures(name, value)
+    return _result(name, previews_of(name, value)[0], spreads=spreads) + _pictures(name, value)
+
+
+def previews_of(name: str, value: object) -> tuple[Preview, Preview]:
+    """Return the preview of a result that a saved view shows, and the same with six digits."""
+    rounded = masked(rounded_preview(value, MOST_CHARACTERS), name)
+    return result_preview(value, MOST_CHARACTERS, name) if rounded.rows else rounded, rounded
 
 
 def added_part(html: str) -> str:
@@ -386,23 +390,17 @@ def _result(
     preview: Preview,
     cut: str = "Only the beginning is shown.",
     spreads: Mapping[str, Spread] = {},
-    rounded: Preview | None = None,
 ) -> str:
     if preview.kind == "text":
         body = _pre(preview.text)
     else:
         align = ["right" if number else "left" for number in preview.numeric]
         below = [_spread(spreads.get(column)) for column in preview.columns]
-        rows = (map(_cell, *pair) for pair in zip(preview.rows, (rounded or preview).rows, strict=False))
+        rows = (map(escape, row) for row in preview.rows)
         body = html_table(preview.columns, rows, align, below=below)
         if len(preview.rows) > _UNSCROLLED or len(preview.columns) > _UNSCROLLED:
             body = f'<div style="max-height:380px;overflow:auto">{body}</div>'
     return _titled(name, preview, body + f"<small>{cut}</small>" * preview.cut)
-
-
-def _cell(text: str, rounded: str) -> str:
-    """Keep six digits beside an exact number. nbval compares those, because the last digits vary between machines."""
-    return escape(text) if text == rounded else f'<span data-rounded="{escape(rounded)}">{escape(text)}</span>'
 
 
 def _rich_result(name: str, value: object) -> str:
@@ -467,30 +465,24 @@ def _more(count: int, noun: str) -> str:
     return f"<div><small>and {counted(count, f'more {noun}')}</small></div>" if count > 0 else ""
 
 
-def _step_name(name: str, main_line: str | None, limit: int) -> str:
-    """Return the markup for a name. Joined lines show their main line, and nbval compares their first one."""
-    markup = escape(line(name, limit))
-    if main_line is None:
-        return markup
-    return f'<span data-first-line="{markup}">{escape(line(main_line, limit))}</span>'
-
-
 def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | None) -> str:
     if not shown:
         return ""
     states = [f"{MARK[step.status]} {step.status}" for step in shown]
     if outlook:
-        states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:_STEPS]]
+        states = [f"{FRESHNESS_MARK[state]} {state}" for state in outlook.states[:MOST_STEPS]]
     titles = main_lines(record)
     every = {
-        record.noun.title(): [_step_name(record.title(step.name), titles.get(step.name), 200) for step in shown],
+        record.noun.title(): [escape(line(titles.get(step.name) or record.title(step.name), 200)) for step in shown],
         "State": states,
-        "Function": [_step_name(step.plan.function, titles.get(step.name), 80) for step in shown],
+        "Function": [escape(line(titles.get(step.name) or step.plan.function)) for step in shown],
         "Resources": [escape(line(", ".join(step.plan.resources))) for step in shown],
         # The node can differ between runs, because it depends on which node was free.
         "Node": ["" if step.node is None else timing(line(step.node)) for step in shown],
         "Attempts": [str(step.attempts or "") for step in shown],
-        "Why": [_with_code(line(why, 200)) for why in (outlook.reasons[:_STEPS] if outlook else map(reason_of, shown))],
+        "Why": [
+            _with_code(line(why, 200)) for why in (outlook.reasons[:MOST_STEPS] if outlook else map(reason_of, shown))
+        ],
     }
     columns = {name: cells for name, cells in every.items() if any(cells)}
     align = ["right" if name == "Attempts" else "left" for name in columns]
@@ -500,19 +492,20 @@ def _steps_table(record: RunRecord, shown: list[StepRecord], outlook: Outlook | 
 
 def _printed(record: RunRecord) -> str:
     rows = sorted(row for row, text in record.table.printed.copy().items() if plain(text))
-    shown = [StepRecord(record.table, row) for row in rows[:_RESULTS]]
+    shown = [StepRecord(record.table, row) for row in rows[:MOST_RESULTS]]
     texts = (
-        f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), _TEXT))}" for s in shown
+        f"<div><b>{escape(line(record.title(s.name)))}</b></div>{_pre(clip(plain(s.printed), MOST_CHARACTERS))}"
+        for s in shown
     )
     return _section("Printed", "".join(texts)) if shown else ""
 
 
 def _faults(record: RunRecord) -> str:
     faults = consequential(record.faults)
-    shown = faults[:_STEPS]
+    shown = faults[:MOST_STEPS]
     rows = ((timing(when(fault.now_s)), escape(f"{FAULT_MARK[fault.kind]} {line(fault.text)}")) for fault in shown)
     table = html_table(("At", "Fault"), rows, ["right", "left"])
-    return _section("Faults", table + _more(len(faults) - _STEPS, "fault")) if shown else ""
+    return _section("Faults", table + _more(len(faults) - MOST_STEPS, "fault")) if shown else ""
 
 
 def _events(record: RunRecord) -> str:

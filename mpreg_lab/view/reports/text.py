@@ -30,8 +30,8 @@ _FOLD_ABOVE = 12
 """In runs with more steps, each fan-out is a single line."""
 _COLOUR = re.compile("\x1b\\[\\d*m")
 _FAULTS = 30
-_PRINTED = 20
-"""The maximum number of lines of output per step."""
+MOST_LINES = 20
+"""The maximum number of lines of a result, and of the output of a step."""
 _BLOCKS = " ▏▎▍▌▋▊▉█"
 _HEIGHTS = " ▁▂▃▄▅▆▇█"
 _LOG_WIDTH, _LOG_TRACE = 2000, 200
@@ -140,8 +140,8 @@ def _list_rows(record: RunRecord, every: Sequence[Fold], edges: Sequence[Edge], 
 def _printed(record: RunRecord, step: StepRecord, width: int) -> list[str]:
     """Return the last lines that a step printed."""
     lines = plain(step.printed).rstrip("\n").split("\n")
-    cut = [f"  … {counted(len(lines) - _PRINTED, 'more line')} above"] if len(lines) > _PRINTED else []
-    shown = (f"  {clip(text, width - 2)}" for text in lines[-_PRINTED:])
+    cut = [f"  … {counted(len(lines) - MOST_LINES, 'more line')} above"] if len(lines) > MOST_LINES else []
+    shown = (f"  {clip(text, width - 2)}" for text in lines[-MOST_LINES:])
     return [f"{line(record.title(step.name))} printed", *cut, *shown]
 
 
@@ -172,7 +172,7 @@ def _result(name: str, preview: Preview, width: int) -> list[str]:
     about = ", ".join(filter(None, (preview.type_name, preview.note)))
     head = f"{_painted(line(name, 40), '1')}  {about}"
     if preview.kind == "text":
-        body = preview.text.rstrip().splitlines()[:20]
+        body = preview.text.rstrip().splitlines()[:MOST_LINES]
     else:
         body = text_table([preview.columns, *preview.rows], preview.numeric, width - 2)
     return [head, *(f"  {clip(text.expandtabs(4), width - 2)}" for text in body), *(["  …"] if preview.cut else [])]

@@ -14,7 +14,7 @@ from mpreg_lab.workflow.steps.masking import Mask
 
 _PLACE = re.compile(r'File "[^"\n]*", line \d+')
 _NUMBER = re.compile(r"\d+")
-_MESSAGES = 4
+MOST_NAMED = 4
 
 
 class FailureGroup(msgspec.Struct, frozen=True):
@@ -65,11 +65,11 @@ def _others(record: RunRecord, rows: list[int]) -> tuple[str, ...]:
     if not others:
         return ()
     if all(table.failure[row].message == table.failure[first].message for row in others):
-        names = listed((_short_name(record, table.names[row]) for row in others), 4)
+        names = listed((_short_name(record, table.names[row]) for row in others), MOST_NAMED)
         return (f"The same error in {counted(len(others), 'more step')}: {names}",)
     shown = (
         f"  {line(title_of(record, table.names[row]))}: {line(Mask().message(table.failure[row].message), 160)}"
-        for row in others[:_MESSAGES]
+        for row in others[:MOST_NAMED]
     )
-    more = [f"  and {len(others) - _MESSAGES:,} more"] if len(others) > _MESSAGES else []
+    more = [f"  and {len(others) - MOST_NAMED:,} more"] if len(others) > MOST_NAMED else []
     return (f"The same kind of error, at the same place, in {counted(len(others), 'more step')}:", *shown, *more)

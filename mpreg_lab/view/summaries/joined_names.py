@@ -1,6 +1,6 @@
 """Names a step of joined lines in tables and charts as its box does: after the line that matters most.
 
-The record and the exports as text have its first line, because programs and saved notebooks depend on that name.
+The record and the exports as text have its first line, because programs depend on that name.
 """
 
 from __future__ import annotations

@@ -181,7 +181,7 @@ def test_a_result_that_cannot_be_unpickled_is_named_and_does_not_hide_the_others
     tell(run, Finished(1.0, "good", "n1"), Finished(1.0, "bad", "n1"))
     run.finish(RunDone(run.id, {"good": Payload(4711), "bad": Payload.packed(b"no pickle")}))
 
-    html = run._repr_mimebundle_()["text/html"]
+    html = run._repr_mimebundle_()[0]["text/html"]
 
     assert "4711" in html
     assert "the value cannot be loaded here" in html

@@ -314,7 +314,7 @@ def test_every_view_shows_cached_steps(quick: LocalCluster, ledger: Ledger):
 
     assert run.frame()["status"].tolist() == ["cached", "done"]
     assert run.events().query("step == 'x'")["what"].tolist() == ["ready", "cached"]
-    assert "cached" in run._repr_mimebundle_()["text/html"]
+    assert "cached" in run._repr_mimebundle_()[0]["text/html"]
     assert "class s0 cached" in run.to_mermaid()
     assert Run.from_json(run.to_json()).frame().equals(run.frame())
 

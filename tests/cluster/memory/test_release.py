@@ -82,7 +82,7 @@ def test_showing_a_run_keeps_no_copy_of_its_large_results(cluster):
     copy = weakref.ref(shown["a"])
     assert (shown.pop("a")[0], shown, copy()) == (7, {"b": 7}, None)
     assert grown.shown_results() == {"last": 7}
-    assert "array([7." in run._repr_mimebundle_()["text/html"]
+    assert "array([7." in run._repr_mimebundle_()[0]["text/html"]
     assert "a" not in run._arrived.values
 
 

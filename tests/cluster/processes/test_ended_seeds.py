@@ -304,7 +304,8 @@ def test_nbval_passes_outputs_that_were_saved_without_the_warning(nodes, node, c
         node.submit("jitter", n).result()
         node.submit(prepare, 1).result()
         run = nodes.run(Workflow([Step("a", "jitter", (n,), resources=["a"])]))
-        view = new_output("display_data", data={"text/html": run._bundle()["text/html"]})
+        data, metadata = run._repr_mimebundle_()
+        view = new_output("display_data", data, metadata=metadata)
         return [new_output("stream", text=said(capsys)), view]
 
     saved = outputs(1, user.calm)

@@ -10,7 +10,6 @@ from mpreg_lab import LocalCluster, Ref, Step, Workflow
 from mpreg_lab.client.runs import variables
 from mpreg_lab.client.runs.variables import RunVariables
 from mpreg_lab.node.entry import client_runs
-from mpreg_lab.testing.saved_outputs import PATTERNS
 from mpreg_lab.view.reports.results_tab import ResultsQuery
 from tests.notebook.display.test_cell_views import cell  # noqa: F401
 from tests.notebook.magics.test_magics import run, shell  # noqa: F401
@@ -199,9 +198,7 @@ def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell):  # n
     saved = saved_html(ran)
 
     assert ">2275307.09<" in saved
-    for pattern, replacement in PATTERNS.items():
-        saved = re.sub(pattern, replacement, saved)
-    assert ">2.27531e+06</td>" in saved
+    assert "| 2.27531e+06" in str(ran._repr_mimebundle_()[1])
 
 
 @pytest.mark.usefixtures("patient")
@@ -209,9 +206,7 @@ def test_nbval_gets_the_view_that_users_see_and_ignores_its_charts(cell, monkeyp
     ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "--no-assign")
     saved = saved_html(ran)
     monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
-    under_nbval = compared = saved_html(ran)
-    for pattern, replacement in PATTERNS.items():
-        compared = re.sub(pattern, replacement, compared)
+    under_nbval, compared = saved_html(ran), str(ran._repr_mimebundle_()[1])
 
     assert under_nbval == saved
     for addition in ("ys: result by x", "Histogram from 3 to 6", ">Variable<", 'timing" alt="Dependency graph'):

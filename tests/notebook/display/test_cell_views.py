@@ -75,7 +75,7 @@ def test_helper_steps_are_in_no_view_but_keep_their_names(cell, shell):  # noqa:
     assert repr(ran) == "Run(2 steps: 2 done)"
     assert "2 steps: 2 done" in repr(run(shell, "%mpreg runs"))
     assert ran._drawn.table.needs == [(), (0,)]
-    assert "variable" not in ran.to_svg() + ran.to_mermaid() + ran.to_trace() + ran._repr_mimebundle_()["text/plain"]
+    assert "variable" not in ran.to_svg() + ran.to_mermaid() + ran.to_trace() + ran._repr_mimebundle_()[0]["text/plain"]
     assert set(ran.events().step.dropna()) == {"(for x in xs: …)", "twice"}
     assert (ran["y"], ran["total"]) == (2, 3)
     assert {"x", "y", "total"} < set(ran.frame().index)
@@ -218,7 +218,7 @@ def test_a_cell_of_steps_shows_its_result_once(cell):
 def test_the_saved_view_has_one_closed_section_or_only_its_first_line(cell, shell):  # noqa: F811
     def before_section(ran):
         ran.plain = False
-        html = ran._repr_mimebundle_()["text/html"]
+        html = ran._repr_mimebundle_()[0]["text/html"]
         assert re.findall("<details[^>]*>", html) == ["<details>"]
         return html.partition("</summary>")[0]
 

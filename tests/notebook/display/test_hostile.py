@@ -164,7 +164,7 @@ def test_the_outputs_of_a_run_are_escaped(cluster: LocalCluster, run_of: Callabl
     run = run_of(text)
 
     assert run.record.failed
-    shown = run._repr_mimebundle_()
+    shown, _ = run._repr_mimebundle_()
     for html in (shown["text/html"], run.compare(run)._repr_html_(), cluster.runs._repr_html_()):
         assert_safe(html)
     assert_safe_svg(run.to_svg())
@@ -173,7 +173,7 @@ def test_the_outputs_of_a_run_are_escaped(cluster: LocalCluster, run_of: Callabl
     assert isinstance(error, (ValueError, FunctionError, RunFailedError))
     lines = "\n".join(cell_errors.error_lines(error, text, {run.record.failed[0].name: 1}, run)).replace("\x1b[31m", "")
     lines = re.sub("\x1b\\[[01]m", "", lines)
-    for said in (shown["text/plain"], run._repr_mimebundle_()["text/plain"], repr(run), repr(cluster), lines):
+    for said in (shown["text/plain"], run._repr_mimebundle_()[0]["text/plain"], repr(run), repr(cluster), lines):
         assert not CODES.search(said)
     json.loads(run.to_json())
     json.loads(run.to_trace())

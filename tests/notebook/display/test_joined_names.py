@@ -3,7 +3,6 @@
 from pathlib import Path
 
 from mpreg_lab.notebook.display.run_display import RunDisplay
-from mpreg_lab.testing.saved_views import read_view
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.reports.html import run_html
 from tests.notebook.display import meeting
@@ -26,7 +25,7 @@ pathlib.Path("a.nc").write_text("old")
 """
 
 
-def test_steps_and_latency_have_the_main_line_but_nbval_compares_the_first(cell, shell):  # noqa: F811
+def test_steps_and_latency_have_the_main_line(cell, shell):  # noqa: F811
     run(shell, "def train(rows): return sum(rows)")
 
     ran = cell("rows = (n for n in range(3))\nmodel = train(rows)\nrest = list(rows)", "--no-assign")
@@ -34,8 +33,7 @@ def test_steps_and_latency_have_the_main_line_but_nbval_compares_the_first(cell,
     title = "model = train(rows) …"
     assert title in texts_of(latency_svg(ran._drawn))
     html = run_html(ran._drawn, {})
-    assert html.count(f">{title}</span></td>") == 2
-    assert [row.name for row in read_view({"text/html": html}).rows] == ["rows = (n for n in range(3)) …"]
+    assert html.count(f">{title}</td>") == 2
     display = RunDisplay(ran)
     assert display.wait(60)
     assert [step["function"] for step in display.view.scene["steps"]] == [title]

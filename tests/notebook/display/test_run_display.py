@@ -82,7 +82,7 @@ def test_a_figure_is_drawn_correctly_for_the_view_and_the_saved_output_at_once(c
     assert live.wait(30)
     image = ask(live, "result", 0)["result"]["image"]
     saved: list[str] = []
-    threads = [threading.Thread(target=lambda: saved.append(run._repr_mimebundle_()["text/html"])) for _ in range(5)]
+    threads = [threading.Thread(target=lambda: saved.append(run._repr_mimebundle_()[0]["text/html"])) for _ in range(5)]
     for thread in threads:
         thread.start()
 

@@ -112,7 +112,7 @@ def test_a_parallel_cell_gives_one_piece_of_advice(outputs_of):
     assert html(outputs_of(f"%%mpreg_parallel --always\nstate = 0\n{loop}{loop}")).count("mpreg-advice") == 1
 
 
-def test_nbval_takes_a_saved_warning_for_the_print_of_its_own_kernel(outputs_of):
+def test_nbval_takes_a_highlighted_warning_for_its_print(outputs_of):
     (data, *_) = [each["data"] for each in outputs_of(COPY) if terminal.is_warning(each.get("data", {}))]
     compare = CellComparison(lambda new, saved: new == saved)
 

@@ -83,7 +83,7 @@ def test_panels_and_tables_have_no_names_of_the_translation(notebook, cell, flag
     assert "fit(df) for f=bern.csv" in shown
     assert not INTERNAL.search(shown)
     assert any(name.startswith("excerpt of") for name in run.record.steps)
-    assert "excerpt of" not in run.frame().to_string() + run.to_html() + run._plain_text()
+    assert "excerpt of" not in run.frame().to_string() + run.to_html() + run._plain_text(*run._visible())
     assert not re.search("Hints|<stages>", repr(run._call_of("each df (2)[0]", None)))
 
 

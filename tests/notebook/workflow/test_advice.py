@@ -115,6 +115,6 @@ def test_the_command_for_the_events_of_a_large_run_lists_them(shell, advice):  #
     ran = run(shell, "%%mpreg\na = [abs(x) for x in range(30)]")
     ran.plain = False
 
-    command = re.search("(%mpreg .*?) has all", ran._repr_mimebundle_()["text/html"])[1]
+    command = re.search("(%mpreg .*?) has all", ran._repr_mimebundle_()[0]["text/html"])[1]
 
     assert run(shell, command).equals(ran.events())
