@@ -57,14 +57,16 @@ def pytest_configure(config: pytest.Config) -> None:
     _check_level(config.getini("mpreg_leaks"))
 
 
-def pytest_collectstart(collector: pytest.Collector) -> None:
+def pytest_collectstart(collector: Any) -> None:
     """Let nbval ignore the parts of views and messages that differ between releases, and isolate the cache."""
     patterns = getattr(collector, "sanitize_patterns", None)
     if patterns is not None:
         from .saved_outputs import PATTERNS
+        from .updated_outputs import Updates
 
         patterns.update(PATTERNS)
         vars(collector)["setup"] = partial(_with_own_cache, collector, collector.setup)
+        vars(collector)["get_kernel_message"] = Updates(collector.get_kernel_message)
 
 
 def pytest_itemcollected(item: Any) -> None:
@@ -72,7 +74,7 @@ def pytest_itemcollected(item: Any) -> None:
     if not hasattr(item.parent, "sanitize_patterns") or not hasattr(item, "compare_outputs"):
         return
     from .plain_cells import has_cell_magic, is_plain, uses_package
-    from .saved_outputs import PATTERNS, CellComparison
+    from .saved_outputs import PATTERNS, CellComparison, compare_despite_progress
 
     source, patterns = item.cell.source, item.parent.sanitize_patterns
     # A cell without the magic may show the run of another one.
@@ -80,6 +82,7 @@ def pytest_itemcollected(item: Any) -> None:
     if not uses_package(cells):
         for pattern in PATTERNS:  # nbval reads the notebook after `pytest_collectstart`, and the user's file later.
             patterns.pop(pattern, None)
+        item.compare_outputs = partial(compare_despite_progress, item.compare_outputs)
         return
     sources = [cell.source for cell in cells if cell.cell_type == "code"]
     item.compare_outputs = CellComparison(item.compare_outputs, source, sources, patterns, is_plain(source, sources))

@@ -19,6 +19,7 @@ from mpreg_lab.view.reports.compared import KEY, MIME_TYPE, Compared
 
 from .plain_cells import has_cell_magic, has_own_output
 from .saved_messages import Output, changed, without_late_notes, without_messages, without_python_warnings
+from .updated_outputs import NOTE, with_updates
 
 PATTERNS = {
     # For the outputs that have no data, such as the list of runs.
@@ -42,7 +43,7 @@ PATTERNS = {
 
 _WIDGET = "application/vnd.jupyter.widget-view+json"
 _PASSING = (
-    '<div class="mpreg-saved-note">',  # A progress line.
+    NOTE,
     '<div class="mpreg-run-static"><section class="mpreg-added">',  # The graph of the notebook, or a load test.
 )
 _VIEWS = ('<div class="mpreg-run-static">', '<div class="mpreg-run-again">')
@@ -70,6 +71,7 @@ class CellComparison:
     is_plain: bool = False
 
     def __call__(self, new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any) -> bool:
+        new = with_updates(new)
         if self.is_plain and not any(self._is_left_out(each) or has_own_output([each]) for each in (*new, *saved)):
             has_detached = any("--detach" in source for source in self.sources)
             new, saved = (without_late_notes(each, has_detached=has_detached) for each in (new, saved))
@@ -126,6 +128,16 @@ class CellComparison:
             printed = []
         steps = own.get("steps", []) if self._compares_steps else []
         return "\n".join([*own.get("errors", ()), *stage_errors, *own.get("results", ()), *printed, *steps])
+
+
+def compare_despite_progress(
+    compare: Callable[..., bool], new: Sequence[Output], saved: Sequence[Output], *args: Any, **kwargs: Any
+) -> bool:
+    """Compare a cell of a notebook that does not name this package, but may use it through a module.
+
+    Such a cell shows progress if it is slower than when it was saved.
+    """
+    return (CellComparison(compare) if has_own_output(new) else compare)(new, saved, *args, **kwargs)
 
 
 def _has_data(output: Output) -> bool:

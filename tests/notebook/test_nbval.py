@@ -9,43 +9,45 @@ from pathlib import Path
 
 import nbformat
 import pytest
-from nbformat.v4 import new_code_cell, new_notebook
+from nbformat.v4 import new_code_cell, new_notebook, new_output
 
 from scripts.notebooks import SHOWS_PROGRESS, execute
 
 ROOT = Path(__file__).parents[2]
+AS_USER = {"PYTHONPATH": str(ROOT), "MPREG_PROGRESS": ""}
 SLOW_LOOP = """
 import time
 from mpreg_lab import LocalCluster, parallel_map
 cluster = LocalCluster(1, slots=1)
-waited = parallel_map(time.sleep, [0.1] * 15)
+def wait():
+    return len(parallel_map(time.sleep, [0.1] * 15))
+"""
+SHOWS_PROGRESS_LINE = """
+import sys
+assert "mpreg_lab.notebook.display.progress_display" in sys.modules
 """
 
 
 @pytest.mark.slow
-def test_a_slow_loop_adds_outputs_under_nbval_only_on_request(tmp_path: Path):
-    cells = [SLOW_LOOP, f"import os\nos.environ['MPREG_PROGRESS'] = 'on'{SLOW_LOOP}"]
-    notebook = new_notebook(cells=[new_code_cell(cell, execution_count=1) for cell in cells])
-    nbformat.write(notebook, tmp_path / "slow.ipynb")
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
-    del environment["MPREG_PROGRESS"]
-    command = [
-        sys.executable,
-        "-m",
-        "pytest",
-        "-v",
-        "-p",
-        "tests.support.kernel_ports",
-        "--nbval",
-        "--nbval-current-env",
-    ]
-    command += ["-p", "no:mpreg_lab"]  # The plugin would hide progress lines.
+def test_a_cell_shows_its_progress_under_nbval_and_passes_without_having_saved_it(tmp_path: Path):
+    (tmp_path / "waiting.py").write_text(SLOW_LOOP)
+    beginnings = {
+        "own": (SLOW_LOOP, ""),
+        "magic": (f"%load_ext mpreg_lab\n{SLOW_LOOP}", "%%mpreg_parallel\n"),
+        "module": ("from waiting import wait", ""),
+        "wrong": ("from waiting import wait", ""),
+    }
+    for name, (setup, magic) in beginnings.items():
+        sources = [setup, f"{magic}print('waited', end=' ')\nprint(wait())", SHOWS_PROGRESS_LINE]
+        cells = [new_code_cell(source, execution_count=1) for source in sources]
+        cells[1].outputs = [new_output("stream", text="waited 14\n" if name == "wrong" else "waited 15\n")]
+        nbformat.write(new_notebook(cells=cells), tmp_path / f"{name}.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
 
-    ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
+    ran = subprocess.run(command, cwd=tmp_path, env=os.environ | AS_USER, capture_output=True, text=True, check=False)
 
-    assert "Cell 0 PASSED" in ran.stdout, ran.stdout
-    assert "Cell 1 FAILED" in ran.stdout
-    assert "Unexpected output fields" in ran.stdout
+    assert re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE) == [("wrong", "1")], ran.stdout
+    assert "11 passed" in ran.stdout
 
 
 JOBLIB = """
@@ -65,7 +67,7 @@ def test_slow_tasks_of_joblib_pass_whether_or_not_their_view_was_saved(tmp_path:
     saved = execute(notebook, tmp_path)
     nbformat.write(saved, tmp_path / "tasks.ipynb")
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | AS_USER
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
@@ -96,7 +98,7 @@ def test_a_notebook_passes_whether_this_release_or_the_last_one_has_saved_it(tmp
         shutil.copy(saved, tmp_path)
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | AS_USER
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
@@ -127,7 +129,7 @@ def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
     nbformat.write(notebook, tmp_path / "loads.ipynb")
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | AS_USER
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
@@ -166,7 +168,7 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     expected = {("edited", number) for number in (*REAL_DIFFERENCES, 2, 10, 14)}  # Cell 2 shows the run of cell 1.
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
     command += ["--nbval-sanitize-with", str(ROOT / "notebooks" / "nbval_sanitize.cfg")]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | AS_USER
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 
@@ -174,3 +176,17 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
     assert f"{2 * len(edited.cells) - len(expected)} passed" in ran.stdout
+
+
+@pytest.mark.slow
+def test_the_figures_of_a_cell_pass_wherever_its_loop_has_run(tmp_path: Path):
+    setup = "%load_ext mpreg_lab\nimport time\nPAUSE_S = 0\ndef wait(n):\n    time.sleep(PAUSE_S)\n    return n"
+    cells = [setup, "%%mpreg_workflow -o run\nwaited = [wait(n) for n in range(8)]", "run.timeline()", "run.latency()"]
+    notebook = execute(new_notebook(cells=list(map(new_code_cell, cells))), tmp_path)
+    notebook.cells[0].source = setup.replace("PAUSE_S = 0", "PAUSE_S = 0.7")
+    nbformat.write(notebook, tmp_path / "figures.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
+
+    ran = subprocess.run(command, cwd=tmp_path, env=os.environ | AS_USER, capture_output=True, text=True, check=False)
+
+    assert "4 passed" in ran.stdout, ran.stdout

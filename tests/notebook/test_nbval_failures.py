@@ -59,7 +59,7 @@ def test_each_cell_passes_until_a_setting_changes_its_view(tmp_path):
     saved.cells[0].source = SETUP.replace("N = 1", "N = 2")
     nbformat.write(saved, tmp_path / "edited.ipynb")
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "MPREG_PROGRESS": ""}
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
 

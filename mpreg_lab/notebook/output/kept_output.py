@@ -98,7 +98,7 @@ class KeptOutput:
         # Another thread would race with the prints of the cell.
         can_move = threading.current_thread() is self._thread and not self._is_cleared and not _is_captured()
         # Front ends give their cells ids. Other clients, such as nbval, may ignore the clear and keep both copies.
-        can_move &= current_cell.cell_id is not None or self.is_inside_line
+        can_move &= current_cell.cell_id is not None or (self.is_inside_line and not current_cell.is_run_by_program())
         if not (outputs and self.has_printed and can_move):
             show()
             return

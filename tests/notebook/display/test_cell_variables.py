@@ -202,13 +202,11 @@ def test_a_saved_table_keeps_its_cents_and_nbval_compares_six_digits(cell):  # n
 
 
 @pytest.mark.usefixtures("patient")
-def test_nbval_gets_the_view_that_users_see_and_ignores_its_charts(cell, monkeypatch):  # noqa: F811
+def test_nbval_ignores_the_charts_of_a_view(cell):  # noqa: F811
     ran = cell("k = scale(3)\nys = [scale(x, k) for x in xs]", "--no-assign")
     saved = saved_html(ran)
-    monkeypatch.setenv("PYTEST_CURRENT_TEST", "old.ipynb::Cell 1 (call)")
-    under_nbval, compared = saved_html(ran), str(ran._repr_mimebundle_()[1])
+    compared = str(ran._repr_mimebundle_()[1])
 
-    assert under_nbval == saved
     for addition in ("ys: result by x", "Histogram from 3 to 6", ">Variable<", 'timing" alt="Dependency graph'):
         assert (addition in saved, addition in compared) == (True, False), addition
 

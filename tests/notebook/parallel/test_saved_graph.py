@@ -26,7 +26,7 @@ def test_the_saved_graph_and_the_settings_pass_nbval(tmp_path):
     failed.metadata["tags"] = ["raises-exception"]
     NotebookClient(notebook, store_widget_state=False, timeout=120).execute(cwd=tmp_path)
     nbformat.write(notebook, tmp_path / "graph.ipynb")
-    environment = os.environ | {"PYTHONPATH": str(ROOT)}
+    environment = os.environ | {"PYTHONPATH": str(ROOT), "MPREG_PROGRESS": ""}
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
 
     ran = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
