@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 
 NOTEBOOK = ROOT / "notebooks" / "01_first_workflow.ipynb"
 CELLS = nbformat.read(NOTEBOOK, 4).cells
-WORKFLOW, CHANGED, FAILING, REPAIRED, STAGES, PARALLEL, _ = (
+WORKFLOW, CACHED, CHANGED, FAILING, REPAIRED, PARALLEL = (
     index for index, cell in enumerate(CELLS) if cell.cell_type == "code" and cell.source.startswith("%%mpreg_")
 )
 README = [block.text for block in blocks(ROOT / "README.md") if block.language == "python" and block.mark is None]
@@ -121,25 +121,40 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(lab.output(PARALLEL)).to_contain_text(re.compile(r"depth +1:.*depth +2:.*depth 10:", re.DOTALL))
     expect(view).to_be_visible()
     expect(lab.output(WORKFLOW).locator(".mpreg-run-static")).to_be_hidden()
-    expect(view.locator(".mpreg-headline")).to_contain_text("8 steps: 8 done")
-    for step in ("records", "table", "scores[0]", "masses", "ranking"):
-        expect(view.get_by_role("button", name=step).first).to_be_visible()
+    expect(view.locator(".mpreg-headline")).to_contain_text("6 statements: 6 done · 5 iterations")
+    for name in ("records", "table", "scores", "masses", "ranking"):
+        expect(view.get_by_role("button", name=name).first).to_be_visible()
     view.get_by_role("tab", name="Graph").click()  # Until the cell is in view, its height is an estimate.
     lab.screenshot("first_workflow", lab.cell(WORKFLOW))
 
     view.get_by_role("tab", name="Results").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("neighbours")
-    expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("ranking")
-    view.get_by_role("option", name=re.compile("^scores")).click()
     expect(view.locator(".mpreg-items").first).to_contain_text("0.8")
     lab.screenshot("first_results", view)
 
-    expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 6 cached")
+    view.get_by_role("tab", name="Timeline").click()
+    expect(view.get_by_role("tabpanel")).to_contain_text("notebook")
+    lab.screenshot("first_timeline", view)
+
+    view.get_by_role("tab", name="Graph").click()
+    view.get_by_role("button", name=re.compile(r"^table\b")).first.click()
+    expect(view.locator(".mpreg-panel")).to_contain_text("clean")
+    lab.screenshot("first_step", view)
+    lab.page.keyboard.press("Escape")
+
+    # With the cache, the lines are steps.
+    expect(lab.output(CHANGED).locator(".mpreg-headline")).to_contain_text("2 done, 7 cached")
+    view = lab.output(CACHED).locator(".mpreg-run")
+    expect(view.locator(".mpreg-headline")).to_contain_text("9 steps: 9 done")
+
+    view.get_by_role("tab", name="Results").click()
+    expect(view.locator(".mpreg-value .mpreg-head > b")).to_have_text("ranking")
+    view.get_by_role("option", name=re.compile("^scores")).click()
+    expect(view.locator(".mpreg-items").first).to_contain_text("0.8")
 
     view.get_by_role("tab", name="Timeline").click()
     for node in ("node-1", "node-2"):
         expect(view.get_by_role("tabpanel")).to_contain_text(node)
-    lab.screenshot("first_timeline", view)
 
     view.get_by_role("tab", name="Latency").click()
     expect(view.get_by_role("tabpanel")).to_contain_text("score")
@@ -155,7 +170,6 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     expect(panel).to_contain_text("kept 333 of 344 penguins")
     expect(panel).to_contain_text("CPU time")
     expect(panel.frame_locator("iframe").locator("table")).to_contain_text("Adelie")
-    lab.screenshot("first_step", view)
 
     # The panel leaves little room, but the texts behind the bars must not be cut off.
     view.get_by_role("tab", name="Latency").click()
@@ -176,7 +190,6 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     lab.screenshot("first_failing", output)
 
     expect(lab.output(REPAIRED).locator(".mpreg-headline")).to_contain_text("2 done, 2 cached")
-    expect(lab.output(STAGES).locator(".mpreg-headline")).to_contain_text("7 steps: 7 done")
 
 
 def test_a_saved_run_is_readable_with_no_kernel_and_no_widget(lab: Lab):
