@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from benchmarks.sections import replace_section
 
-PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow --assign"
+PARALLEL, WORKFLOW = "%%mpreg_parallel", "%%mpreg_workflow"
 MAGICS = (WORKFLOW, PARALLEL)
 _SHORTEST_S = 0.1
 """A briefer cell measures only the fixed cost of a magic, so its ratio to plain Python means nothing."""

@@ -20,7 +20,7 @@ def test_a_table_of_workflows_names_its_magic_and_has_the_times_of_all_tools():
 
     _, _, magic, row = cells.table_of(rows).splitlines()
 
-    assert "`%%mpreg_workflow --assign`" in magic
+    assert "`%%mpreg_workflow`" in magic
     assert re.fullmatch(r"\| three stages for 2 images [^|]*( \| [\d.]+){5} \|", row)
 
 
@@ -28,7 +28,7 @@ def test_a_length_has_the_first_execution_under_both_magics():
     length = cells.length_for(2, rounds=1)
 
     assert length.items == 2
-    assert set(length.magics_s) == {"%%mpreg_parallel", "%%mpreg_workflow --assign"}
+    assert set(length.magics_s) == {"%%mpreg_parallel", "%%mpreg_workflow"}
 
 
 def test_the_tool_is_loaded_at_the_top_or_directly_before_the_cell(monkeypatch):
