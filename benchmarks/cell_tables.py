@@ -15,11 +15,11 @@ _SHORTEST_S = 0.1
 
 
 class Row(NamedTuple):
-    """The median seconds of a cell. A tool has those of its first and second execution, and joblib may have none."""
+    """The median seconds of the first and the second execution of a cell with each tool. joblib may have none."""
 
     title: str
     magic: str
-    plain_s: float
+    plain_s: Sequence[float]
     joblib_s: Sequence[float]
     magic_s: Sequence[float]
 
@@ -34,20 +34,20 @@ class Length(NamedTuple):
 
 def table_of(rows: Sequence[Row]) -> str:
     """Return one table with these rows, grouped by their magic."""
-    lines = [
-        "| seconds | plain Python | joblib, first | joblib, second | mpreg_lab, first | mpreg_lab, second |",
-        "| --- | ---: | ---: | ---: | ---: | ---: |",
-    ]
+    lines = ["| seconds (first execution) | plain Python | joblib | mpreg_lab |", "| --- | ---: | ---: | ---: |"]
     for magic in MAGICS:
         if of_magic := [line_of(row) for row in rows if row.magic == magic]:
-            lines += [f"| **`{magic}`** | | | | | |", *of_magic]
+            lines += [f"| **`{magic}`** | | | |", *of_magic]
     return "\n".join(lines)
 
 
 def line_of(row: Row) -> str:
     """Return a row as a line of its table."""
-    joblib = _figures(*row.joblib_s) or " | "
-    return f"| {row.title} | {row.plain_s:.1f} | {joblib} | {_figures(*row.magic_s)} |"
+    return f"| {row.title} | {' | '.join(map(_executions, (row.plain_s, row.joblib_s, row.magic_s)))} |"
+
+
+def _executions(seconds: Sequence[float]) -> str:
+    return f"{seconds[1]:.1f} ({seconds[0]:.1f})" if seconds else ""
 
 
 def table_of_lengths(lengths: Sequence[Length]) -> str:
@@ -65,8 +65,8 @@ def for_readme(rows: Sequence[Row]) -> list[Row]:
     """Return the best, the median and the worst cell of each magic, by their second execution."""
     chosen = []
     for magic in MAGICS:
-        ranked = [row for row in rows if row.magic == magic and row.plain_s >= _SHORTEST_S]
-        ranked.sort(key=lambda row: row.magic_s[1] / row.plain_s)
+        ranked = [row for row in rows if row.magic == magic and row.plain_s[1] >= _SHORTEST_S]
+        ranked.sort(key=lambda row: row.magic_s[1] / row.plain_s[1])
         chosen += [ranked[0], ranked[len(ranked) // 2], ranked[-1]]
     return chosen
 

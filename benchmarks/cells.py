@@ -635,7 +635,7 @@ def row_for(cell: Cell, rounds: int, scale: float) -> Row:
     medians = compare(cell, [JOBLIB, cell.magic] if cell.for_joblib else [cell.magic], rounds, scale)
     seconds = {tool: (found.first_s, found.second_s) for tool, found in medians.items()}
     title = cell.title.format(f"{math.ceil(cell.count * scale):,}")
-    return Row(title, cell.magic, medians[PLAIN].second_s, seconds.get(JOBLIB, ()), seconds[cell.magic])
+    return Row(title, cell.magic, seconds[PLAIN], seconds.get(JOBLIB, ()), seconds[cell.magic])
 
 
 def length_for(items: int, rounds: int) -> Length:

@@ -44,7 +44,7 @@ WORKERS = dict(
 """What each version needs before and after its block."""
 
 _PROGRAM = """
-import json, os, resource, sys, time
+import json, sys, time
 from IPython.core.interactiveshell import InteractiveShell
 
 if __name__ == "__main__":
@@ -53,9 +53,7 @@ if __name__ == "__main__":
     for cell in json.loads(sys.argv[1]):
         if not shell.run_cell(cell).success:
             sys.exit(1)
-    used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
-    cpu_s = sum(each.ru_utime + each.ru_stime for each in used)
-    print(json.dumps([time.perf_counter() - began_s, cpu_s, str(shell.user_ns["winner"])]))
+    print(json.dumps([time.perf_counter() - began_s, str(shell.user_ns["winner"])]))
 """
 
 
@@ -64,8 +62,8 @@ def code(version: str) -> str:
     return blocks(PAGE)[VERSIONS.index(version)].text
 
 
-def measure(version: str, changes: str = "") -> tuple[float, float, str]:
-    """Run a version in a new process. Return the seconds, the processor seconds, and the result.
+def measure(version: str, changes: str = "") -> tuple[float, str]:
+    """Run a version in a new process. Return the seconds and the result.
 
     Args:
         changes: Python code that is added to the module with the functions.
@@ -80,22 +78,22 @@ def measure(version: str, changes: str = "") -> tuple[float, float, str]:
         ran = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=600, check=False)
     if ran.returncode:
         raise RuntimeError(f"{version} failed:\n{ran.stdout[-3000:]}{ran.stderr[-3000:]}")
-    wall_s, cpu_s, winner = json.loads(ran.stdout.splitlines()[-1])
-    return wall_s, cpu_s, winner
+    wall_s, winner = json.loads(ran.stdout.splitlines()[-1])
+    return wall_s, winner
 
 
 def main(rounds: int) -> None:
     """Measure all versions in turn, and write the table."""
-    found: dict[str, list[tuple[float, float, str]]] = {version: [] for version in VERSIONS}
+    found: dict[str, list[tuple[float, str]]] = {version: [] for version in VERSIONS}
     for _ in range(rounds):
         for version, runs in found.items():
             runs.append(measure(version))
             print(version, runs[-1], flush=True)
-    rows = ["| | code | seconds | processor seconds |", "| --- | ---: | ---: | ---: |"]
+    rows = ["| | code | seconds |", "| --- | ---: | ---: |"]
     for version, runs in found.items():
         lines = [line for line in code(version).splitlines() if line and not re.match("%|from |import ", line)]
-        wall_s, cpu_s = statistics.median(run[0] for run in runs), statistics.median(run[1] for run in runs)
-        rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} | {cpu_s:.1f} |")
+        wall_s = statistics.median(run[0] for run in runs)
+        rows.append(f"| {version} | {len(lines)} lines | {wall_s:.1f} |")
     machine = f"Machine: {describe_machine()}. "
     machine += "One run." if rounds == 1 else f"Medians of {rounds} runs."
     replace_section(ROOT / "docs/reference/measurements.md", "comparison", "\n".join([machine, "", *rows]))

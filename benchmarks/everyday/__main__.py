@@ -1,4 +1,4 @@
-"""Time everyday jobs with a loop, Pool, joblib, Dask, pandarallel and mpreg_lab: `make bench ONLY=everyday`."""
+"""Time everyday jobs with a loop, Pool, joblib, Dask and mpreg_lab: `make bench ONLY=everyday`."""
 
 from __future__ import annotations
 
@@ -19,27 +19,18 @@ import psutil
 
 from benchmarks.everyday.jobs import JOBS, KEEPING
 from benchmarks.everyday.page import check, tables, write
-from benchmarks.everyday.tools import DASK, LOOP, PANDARALLEL, TOOLS
+from benchmarks.everyday.tools import DASK, LOOP, TOOLS
 from benchmarks.machine import describe_machine
 
 ROOT = Path(__file__).parents[2]
-LIBRARIES = ROOT / "build" / "bench" / PANDARALLEL
-"""pandarallel is no development tool. With this folder on the import path, it uses the same pandas as the others."""
 MOST_S = 600
-
-
-def install_pandarallel() -> bool:
-    """Return whether it could be installed."""
-    install = [sys.executable, "-m", "uv", "pip", "install", "--quiet", "--python", sys.executable, "--no-deps"]
-    return subprocess.run([*install, "--target", str(LIBRARIES), "pandarallel==1.6.5", "dill"]).returncode == 0
 
 
 class Runner:
     """A new process with one tool, which runs a job when it is asked to. See `jobs.main`."""
 
     def __init__(self, tool: str, scale: float, cleanup: ExitStack) -> None:
-        environment = dict(os.environ)
-        environment["PYTHONPATH"] = os.pathsep.join(map(str, [ROOT, LIBRARIES] if tool == PANDARALLEL else [ROOT]))
+        environment = os.environ | {"PYTHONPATH": str(ROOT)}
         command = [sys.executable, "-m", "benchmarks.everyday.jobs", tool, str(scale)]
         self._tool = tool
         self._errors = cleanup.enter_context(tempfile.TemporaryFile("w+"))  # noqa: SIM115
@@ -97,9 +88,6 @@ def main() -> None:
     footer = f"Machine: {describe_machine()}"
     footer += f"{', busy with other work' if psutil.cpu_percent(1) > 20 else ''}. "
     footer += "One round." if options.rounds == 1 else f"Medians of {options.rounds} rounds."
-    if PANDARALLEL in tools and not install_pandarallel():
-        tools.remove(PANDARALLEL)
-        footer += " pandarallel could not be installed."
 
     rounds = []
     for number in range(options.rounds):

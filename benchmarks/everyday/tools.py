@@ -113,23 +113,6 @@ class Dask(Tool):
         self.client.shutdown()
 
 
-class Pandarallel(Tool):
-    """It has no workers that last: each call forks the process."""
-
-    def __init__(self) -> None:
-        from pandas.core.window import expanding, rolling
-
-        # It imports two classes by the names that they had before pandas 3.1. `apply` does not use them.
-        for module, name in ((expanding, "ExpandingGroup"), (rolling, "RollingGroup")):
-            vars(module).setdefault(f"{name}by", vars(module).get(f"{name}By"))
-        from pandarallel import pandarallel
-
-        pandarallel.initialize(nb_workers=WORKERS, verbose=0)
-
-    def apply_to_rows(self, function: Function, table: Any) -> Any:
-        return table.parallel_apply(function, axis=1)
-
-
 class MpregLab(Tool):
     def __init__(self) -> None:
         from mpreg_lab import LocalCluster
@@ -164,12 +147,11 @@ class MpregLab(Tool):
         self.cluster.stop()
 
 
-LOOP, DASK, OURS, PANDARALLEL = "loop", "Dask", "mpreg_lab", "pandarallel"
+LOOP, DASK, OURS = "loop", "Dask", "mpreg_lab"
 TOOLS: dict[str, type[Tool]] = {
     LOOP: Loop,
     "Pool": Pool,
     "joblib": Joblib,
     DASK: Dask,
-    PANDARALLEL: Pandarallel,
     OURS: MpregLab,
 }

@@ -13,7 +13,7 @@ from benchmarks.machine import describe_machine
 from benchmarks.memory.engines import CONTENDERS, LOOP, PEER
 from benchmarks.memory.loads import LOADS, ON_THE_PAGE, Size
 from benchmarks.memory.measuring import ROOT, Figures, LoadError, measure
-from benchmarks.memory.page import tables
+from benchmarks.memory.page import table
 from benchmarks.sections import replace_section
 
 
@@ -54,7 +54,7 @@ def main() -> int:
     for load in chosen:
         print(load, file=sys.stderr, flush=True)
         results[load] = compare(load, options.only, Size())
-    text = f"Machine: {machine}.\n\n{tables(results)}"
+    text = f"Machine: {machine}.\n\n{table(results)}"
     print(text)
     if not options.loads and set(options.only) == set(compared):
         replace_section(ROOT / "docs/reference/measurements.md", "memory", text)

@@ -12,15 +12,15 @@ from tests.docs.pages import ROOT
 def test_the_readme_gets_the_best_the_median_and_the_worst_of_each_magic_and_the_manual_the_rest(tmp_path):
     (tmp_path / "docs/reference").mkdir(parents=True)
     pages = [shutil.copy(ROOT / name, tmp_path / name) for name in ("README.md", "docs/reference/measurements.md")]
-    rows = [Row(f"takes {n}", magic, 3, (), (9, n)) for magic in MAGICS for n in (4, 1, 5, 3, 2)]
-    brief = Row("takes 0", WORKFLOW, 0.01, (), (1, 0.2))
+    rows = [Row(f"takes {n}", magic, (4, 3), (), (9, n)) for magic in MAGICS for n in (4, 1, 5, 3, 2)]
+    brief = Row("takes 0", WORKFLOW, (1, 0.01), (), (1, 0.2))
 
     write([*rows, brief], [Length(2, 8, {WORKFLOW: 6, PARALLEL: 5})], "After the load.", "Machine: a test.", tmp_path)
 
     readme, manual = (page.read_text(encoding="utf-8") for page in pages)
     assert re.findall(r"\| takes (\d)", readme) == ["1", "3", "5", "1", "3", "5"]
     assert re.findall(r"\| takes (\d)", manual) == ["4", "2", "0", "4", "2"]
-    assert "| takes 1 | 3.0 |  |  | 9.0 | 1.0 |" in readme
+    assert "| takes 1 | 3.0 (4.0) |  | 1.0 (9.0) |" in readme
     assert "| plain Python | 8.0 |" in manual
     assert f"| `{PARALLEL}` | 5.0 |" in manual
     assert "Machine: a test." in readme

@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.weekly, pytest.mark.timeout(300)]
 def test_a_row_has_the_times_of_all_tools():
     row = cells.row_for(cells.CELLS["bootstrap"], rounds=1, scale=0.01)
 
-    assert re.fullmatch(r"\| a bootstrap of 4 samples [^|]*( \| [\d.]+){5} \|", cells.line_of(row))
+    assert re.fullmatch(r"\| a bootstrap of 4 samples [^|]*( \| [\d.]+ \([\d.]+\)){3} \|", cells.line_of(row))
 
 
 def test_a_table_of_workflows_names_its_magic_and_has_the_times_of_all_tools():
@@ -21,7 +21,7 @@ def test_a_table_of_workflows_names_its_magic_and_has_the_times_of_all_tools():
     _, _, magic, row = cells.table_of(rows).splitlines()
 
     assert "`%%mpreg_workflow`" in magic
-    assert re.fullmatch(r"\| three stages for 2 images [^|]*( \| [\d.]+){5} \|", row)
+    assert re.fullmatch(r"\| three stages for 2 images [^|]*( \| [\d.]+ \([\d.]+\)){3} \|", row)
 
 
 def test_a_length_has_the_first_execution_under_both_magics():

@@ -1,4 +1,4 @@
-"""The benchmark of large data, with small data: the results of all loads, a measurement, and the tables."""
+"""The benchmark of large data, with small data: the results of all loads, a measurement, and the table."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import pytest
 from benchmarks.memory.engines import Engine, on_cluster
 from benchmarks.memory.loads import LOADS, Size
 from benchmarks.memory.measuring import Figures, LoadError, measure
-from benchmarks.memory.page import tables
+from benchmarks.memory.page import table
 from mpreg_lab import LocalCluster
 
 SMALL = Size(array=400, table=400, divisor=5000)
@@ -34,14 +34,13 @@ def test_a_measurement_finds_the_memory_of_the_workers_and_reports_a_failure():
         measure("loop", "shared-array/workflow", SMALL._replace(table=-1))
 
 
-def test_the_tables_have_ratios_and_name_what_has_failed():
+def test_the_table_has_memory_and_time_and_names_what_has_failed():
     results = {
         "many-20k/futures": {"mpreg_lab": Figures(1, 90, 100, 0.5), "Dask": Figures(1, 100, 400, 4)},
         "items/map": {"mpreg_lab": Figures(1, 90, 170, 6), "Dask": "takes too long"},
     }
 
-    text = re.sub(" +", " ", tables(results))
+    text = re.sub(" +", " ", table(results))
 
-    assert "| 20,000 calls | futures | | 100 | 400 | 0.25 |" in text
-    assert "| 20,000 calls | futures | | 0.5 | 4.0 | 0.12 |" in text
+    assert "| 20,000 calls | futures | | 100 (0.5) | 400 (4.0) |" in text
     assert "- items/map, Dask: takes too long" in text

@@ -19,4 +19,4 @@ def load():
 @pytest.mark.weekly
 @pytest.mark.parametrize("version", VERSIONS)
 def test_all_versions_of_a_task_give_the_same_result(version: str):
-    assert measure(version, SMALLER)[2] == "('components', 'svm')"
+    assert measure(version, SMALLER)[1] == "('components', 'svm')"
