@@ -34,6 +34,13 @@ RESERVE_S = 0.15
 LONG_ITERATION_S = 0.1
 """From this duration on, nodes that become ready do not wait for the end of the notebook's current iteration."""
 
+_ALWAYS_CACHED = 1000
+"""With the cache, a loop of up to so many iterations runs on nodes, however brief they are."""
+_CACHED_SAMPLE = 200
+"""So many iterations of a longer loop show whether it is worth the cache."""
+_HIT_S = 0.0005
+"""What it costs to take one iteration from the cache. Adding one costs several times as much."""
+
 BATCH_S = 0.5
 """The duration of a batch. Its overhead in both processes is then a few percent, and the progress still moves."""
 _QUEUED_S = 0.25
@@ -161,6 +168,16 @@ def should_return(costs: RemainingCosts) -> bool:
     # The last iterations never gain, and their number says nothing about the loop.
     endless = replace(costs, left=max(costs.left, costs.slots * BATCHES_PER_SLOT * _full_batch(costs)))
     return endless.parallel_s > endless.in_order_s
+
+
+def is_too_brief_for_cache(*, done: int, work_s: float, total: int | None) -> bool:
+    """Whether the notebook would compute the rest of a long loop faster than it reads hits.
+
+    Args:
+        work_s: The work of the iterations that are done.
+        total: The number of all iterations. None: it is not known.
+    """
+    return max(done, total or 0) > _ALWAYS_CACHED and done >= _CACHED_SAMPLE and work_s < done * _HIT_S
 
 
 def should_read_ahead(costs: RemainingCosts, nodes: NodeState) -> bool:

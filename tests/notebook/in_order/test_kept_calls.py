@@ -9,6 +9,7 @@ import textwrap
 
 import pytest
 
+from mpreg_lab.parallel_loops import policy
 from mpreg_lab.parallel_loops.runtime.keeping import calls
 
 MAGICS = "%%mpreg_parallel --cache", "%%mpreg_workflow --cache"
@@ -461,3 +462,23 @@ def test_a_cell_says_if_its_calls_overwrite_one_file(kernel, path, is_one):
     assert kernel.calls(MAGICS[0], setup, "w = []\nfor _ in range(N):\n    w = saving(w)") == [3, 0]  # Of work().
     assert ("each call overwrites last.txt" in str(kernel.said)) == is_one
     assert ("of saving() came from the cache" in str(kernel.said)) != is_one
+
+
+@pytest.mark.parametrize(
+    ("flags", "count", "calls_made"),
+    [("--cache", 600, [1, 1]), ("--cache", 60, [1, 0]), ("--cache --always", 150, [1, 0])],
+)
+def test_only_a_long_loop_of_brief_calls_leaves_the_cache(kernel, monkeypatch, flags, count, calls_made):
+    monkeypatch.setattr(policy, "_HIT_S", 0.005)  # On a busy machine too, these calls are briefer.
+    monkeypatch.setattr(policy, "_ALWAYS_CACHED", 60)
+    monkeypatch.setattr(policy, "_CACHED_SAMPLE", 20)
+    monkeypatch.setattr(calls, "SLOW_S", 60)  # So the last call only comes from the cache as an iteration.
+    setup = f"""
+        def value(n):
+            if n == {count - 1}:
+                work()
+            return n % 7
+    """
+    cell = f"total = 0\nfor n in range({count}):\n    total += value(n)"
+
+    assert kernel.calls(f"%%mpreg_parallel {flags}", setup, cell) == calls_made

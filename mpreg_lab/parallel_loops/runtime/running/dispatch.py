@@ -286,7 +286,7 @@ class Dispatcher:
             self._is_withdrawn = True
             self._stream.withdraw()
 
-    def measure(self, result: BatchResult, entries: int) -> None:
+    def measure(self, result: BatchResult, entries: int, *, is_hit: bool) -> None:
         """Note the costs of a batch that was just received and loaded, and stop if the loop does not gain.
 
         Args:
@@ -313,7 +313,7 @@ class Dispatcher:
         self._receiving.add(max(0.0, receiving_s) + tracing_s, count)
         self._on_node.add(share * result.other_s + tracing_s, count)
         self._checking.add(share * result.check_s, 1)
-        if self._is_one_by_one or self._prepared.options.always:
+        if self._prepared.options.always or (self._is_one_by_one and not self._may_leave_cache(is_hit=is_hit)):
             return
         meter.variables_pass_s = self._checking.get()
         if runtime.monotonic() - self._first_result_s < _JUDGED_AFTER_S and not is_clear:
@@ -322,6 +322,14 @@ class Dispatcher:
         meter.node_s = self._on_node.get()
         if policy.should_return(self._costs()):
             self.is_stopped = self.is_loss = True
+
+    def _may_leave_cache(self, *, is_hit: bool) -> bool:
+        """Whether a loop whose iterations are sent one by one may continue in the notebook, which keeps slow calls."""
+        # Hits do not repeat their effects, so a second execution would repeat only those of the later iterations.
+        if is_hit or self._logbook.has_effects or self._prepared.options.for_each_item != ["--cache"]:
+            return False
+        total = self._logbook.log.total
+        return policy.is_too_brief_for_cache(done=self._returned, work_s=self._meter.on_nodes_s, total=total)
 
     def remove_notes(self, error: BaseException) -> None:
         """Remove the notes that only mean something for `parallel_map`, and what speaks of a batch."""

@@ -513,7 +513,7 @@ class ParallelRun:
         if call.is_hit:
             self._logbook.has_cached_requests |= any(each.has_made_requests for each in found)
         if error is None and found[-1].trace is not None:
-            dispatcher.measure(result, sum(len(each.trace or ()) for each in found))
+            dispatcher.measure(result, sum(len(each.trace or ()) for each in found), is_hit=call.is_hit)
 
     def _take_checkpoint(self, number: int, iterations: list[Iteration], stop: BaseException) -> bool:
         """Give the saved iterations of a batch that was stopped their turns, and then raise. False: it has none."""
