@@ -69,7 +69,7 @@ lite: install
 	$(RUN) scripts.lite build/lite
 
 # Measures for about 70 minutes, and writes the figures into the README and the manual. Nothing else should run.
-ONLY ?= cells everyday loops speed socket_calls memory unchanged kept_calls slow_link load bottlenecks comparison
+ONLY ?= cells everyday loops speed socket_calls memory unchanged kept_calls slow_link bottlenecks comparison load
 bench: $(READY) $(if $(filter cells,$(ONLY)),$(MODEL_LIBRARIES)/installed)
 	$(if $(filter cells,$(ONLY)),$(RUN) uv pip install --quiet --constraint constraints.txt statsmodels)
 	for part in $(ONLY); do \

@@ -91,7 +91,7 @@ def main() -> None:
         try:
             pythons[name] = environment(CONTENDERS[name].package)
         except subprocess.CalledProcessError as error:
-            missing[CONTENDERS[name].title] = "could not be installed"
+            missing[CONTENDERS[name].title] = "could not be installed on this Python"
             print(f"{name}: {error.stderr}", file=sys.stderr)
 
     measured: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))

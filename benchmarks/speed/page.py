@@ -23,10 +23,12 @@ class Results(TypedDict):
 
 def write(results: Results, root: Path) -> str:
     """Write the section into a checkout, and return its text."""
-    reduced = [contender.title for contender in CONTENDERS.values() if contender.most_steps < 1_000]
+    reduced = [
+        each.title for name, each in CONTENDERS.items() if each.most_steps < 1_000 and name in results["figures"]
+    ]
     text = (
         f"Machine: {results['machine']}. Rounds: {results['rounds']}. "
-        f"{', '.join(reduced[:-1])} and {reduced[-1]} run 200 calls and steps instead of 1,000.\n\n"
+        f"These run 200 calls and steps instead of 1,000: {'; '.join(reduced) or 'none'}.\n\n"
         f"{_table(results['figures'])}"
     )
     if results["missing"]:

@@ -57,16 +57,14 @@ def pytest_configure(config: pytest.Config) -> None:
     _check_level(config.getini("mpreg_leaks"))
 
 
-def pytest_collectstart(collector: Any) -> None:
+def pytest_collectstart(collector: pytest.Collector) -> None:
     """Let nbval ignore the parts of views and messages that differ between releases, and isolate the cache."""
     patterns = getattr(collector, "sanitize_patterns", None)
     if patterns is not None:
         from .saved_outputs import PATTERNS
-        from .updated_outputs import Updates
 
         patterns.update(PATTERNS)
-        vars(collector)["setup"] = partial(_with_own_cache, collector, collector.setup)
-        vars(collector)["get_kernel_message"] = Updates(collector.get_kernel_message)
+        vars(collector)["setup"] = partial(_set_up_notebook, collector, collector.setup)
 
 
 def pytest_itemcollected(item: Any) -> None:
@@ -88,8 +86,11 @@ def pytest_itemcollected(item: Any) -> None:
     item.compare_outputs = CellComparison(item.compare_outputs, source, sources, patterns, is_plain(source, sources))
 
 
-def _with_own_cache(notebook: pytest.Collector, start_kernel: Callable[[], None]) -> None:
+def _set_up_notebook(notebook: Any, start_kernel: Callable[[], None]) -> None:
     """Start the kernel of nbval with an empty default store. Otherwise, a second test would only see cached steps."""
+    from .updated_outputs import Updates
+
+    notebook.get_kernel_message = Updates(notebook.get_kernel_message)
     home = tempfile.TemporaryDirectory(prefix="mpreg-cache-", ignore_cleanup_errors=True)
     notebook.config.add_cleanup(home.cleanup)
     with pytest.MonkeyPatch.context() as patch:

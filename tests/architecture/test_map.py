@@ -34,18 +34,18 @@ def test_the_files_for_an_option_and_for_a_library_exist():
     assert {file for file in files if not (ROOT / file).exists() and not (ROOT / "mpreg_lab" / file).exists()} == set()
 
 
-def table_under(heading: str) -> list[list[str]]:
-    """Return the rows of the table in a section of the architecture page, without its header."""
-    page = (ROOT / "docs/internals/architecture.md").read_text(encoding="utf-8")
+def table_under(heading: str, file: str = "docs/internals/architecture.md") -> list[list[str]]:
+    """Return the rows of the table in a section of a page, without its header."""
+    page = (ROOT / file).read_text(encoding="utf-8")
     section = page.split(f"## {heading}\n")[1].partition("\n##")[0]
     return [[cell.strip() for cell in line.split("|")[1:-1]] for line in section.splitlines() if line.startswith("|")][
         2:
     ]
 
 
-def rows_under(heading: str) -> list[list[list[str]]]:
+def rows_under(heading: str, *file: str) -> list[list[list[str]]]:
     """Like `table_under`, but each cell is the list of its spans of code."""
-    return [[re.findall(r"`([^`]+)`", cell) for cell in row] for row in table_under(heading)]
+    return [[re.findall(r"`([^`]+)`", cell) for cell in row] for row in table_under(heading, *file)]
 
 
 def test_each_feature_leads_to_folders_that_exist():
@@ -58,7 +58,7 @@ def test_each_feature_leads_to_folders_that_exist():
 
 
 def test_each_safeguard_leads_to_the_modules_that_have_it():
-    rows = rows_under("Other safeguards")
+    rows = rows_under("Other safeguards", "CONTRIBUTING.md")
 
     assert len(rows) >= 6
     for _, modules in rows:

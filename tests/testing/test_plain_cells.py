@@ -37,7 +37,10 @@ def warning(text):
 def test_a_notebook_without_the_package_gets_no_rule():
     item = collected("import pandas", "table.x.map(print)")
 
-    assert (item.compare_outputs, item.parent.sanitize_patterns) == (equal, {})
+    note = printed("The cluster 'a' was stopped and replaced.\n")
+    assert not item.compare_outputs(note, [])
+    assert item.compare_outputs(note, note)
+    assert item.parent.sanitize_patterns == {}
     assert collected(LOAD, "1").parent.sanitize_patterns
 
 
@@ -60,7 +63,7 @@ def test_only_magics_and_imports_of_the_package_turn_the_rules_on():
         "!mpreg-lab demo",
     ]
 
-    assert [each for each in (*mentions, *uses) if collected(each).compare_outputs is not equal] == uses
+    assert [each for each in (*mentions, *uses) if collected(each).parent.sanitize_patterns] == uses
 
 
 @pytest.mark.parametrize(
