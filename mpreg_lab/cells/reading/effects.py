@@ -79,6 +79,8 @@ from .texts import GAP, appended, formatted, outlined, separator, text_of
 
 _IS_CODE = re.compile(r"\w.*~|\bselect\b.*\bfrom\b", re.I | re.S)
 _WORD = re.compile(r"[^\W\d]\w*")
+_NO_TABLE = re.compile(r"\bas\s+\w+|\b\w+\(", re.I)
+"""Aliases and functions in SQL, as in `count(*) as n`."""
 _CALLED_WORD = re.compile(r"(?<![\w.])[^\W\d]\w*(?=[.(])")
 """A word of a formula that is no column, such as `np` in `np.log(x)`."""
 _ANY = "*"
@@ -130,7 +132,8 @@ class Effects:
         printing: Its calls that print.
         drawing: Its calls that may draw from a global random generator.
         with_formulas: Its calls that look up variables by the names in a text, in the frame of their caller.
-        formula_names: For each function, the variables that only its queries, or a formula in its arguments, name.
+        formula_names: For each function, the variables that only a formula or a query in its arguments names.
+        query_names: For each function, the variables that the queries in its own code name. It is sent with them.
         compared: The objects that its functions compare or look up by identity, and get from several arguments or
             variables.
         compares_with_module: Whether one of these variables is that of a module.
@@ -174,6 +177,7 @@ class Effects:
     drawing: set[ast.Call] = field(default_factory=set)
     with_formulas: set[ast.Call] = field(default_factory=set)
     formula_names: dict[Code, set[str]] = field(default_factory=dict)
+    query_names: dict[Code, set[str]] = field(default_factory=dict)
     compared: set[Object] = field(default_factory=set)
     compares_with_module: bool = False
     registers_callback: bool = False
@@ -1116,7 +1120,9 @@ class Reader:
             if _IS_CODE.match(text.strip()):
                 # A column hides a variable of its name. The cache keys of other formulas have that variable anyway.
                 columns = self._columns_given_to(call) if is_listed else ()
-                names += [word for word in _WORD.findall(text) if word not in columns]
+                is_sql = bool(self._calls) and call.name == "sql"
+                words = _WORD.findall(_NO_TABLE.sub(" ", text) if is_sql else text)
+                names += [word for word in words if word not in columns]
         for name in names:
             if name not in self.variables and name not in self._existing.namespace:
                 continue
@@ -1126,7 +1132,9 @@ class Reader:
                     self._act(Act.NEEDS_NAMESPACE)
             elif call.name in ("query", "eval", "sql") and self._is_global_of_own_function(name):
                 # Otherwise, the function would get the value that the variable had before the cell.
-                self._effects.formula_names.setdefault(self._calls[-1], set()).add(name)
+                code = self._calls[-1]
+                found = self._effects.query_names if name in _names_in_texts(code) else self._effects.formula_names
+                found.setdefault(code, set()).add(name)
         self._read_formulas(call, is_code=evaluates or bool(catalog.evaluates_texts(call.origin)))
 
     def _is_global_of_own_function(self, name: str) -> bool:
@@ -1154,9 +1162,7 @@ class Reader:
         used = {name for name in used if name in self.variables or name in self._existing.namespace}
         if not used or not code.is_plain or code.node is None:
             return
-        own = [each.value for each in ast.walk(code.node) if isinstance(each, ast.Constant)]
-        used -= {word for text in own if isinstance(text, str) for word in names_in(text)}
-        self._effects.formula_names.setdefault(code, set()).update(used)
+        self._effects.formula_names.setdefault(code, set()).update(used - _names_in_texts(code))
 
     def _columns_given_to(self, call: LibraryCall) -> Collection[object]:
         """Return the columns of the data in `ols(formula, data)`, if that is a table of the notebook."""
@@ -1332,3 +1338,10 @@ def _imported(node: ast.Import | ast.ImportFrom) -> Iterator[tuple[str, str]]:
                 known = vars(importlib.import_module(node.module or ""))
                 for name in known.get("__all__") or [name for name in known if not name.startswith("_")]:
                     yield name, f"{getattr(known.get(name), '__module__', None) or node.module}.{name}"
+
+
+def _names_in_texts(code: Code) -> set[str]:
+    """Return the variables that the strings in the code of a function can name."""
+    assert code.node is not None
+    own = [each.value for each in ast.walk(code.node) if isinstance(each, ast.Constant)]
+    return {word for text in own if isinstance(text, str) for word in names_in(text)}

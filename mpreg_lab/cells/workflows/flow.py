@@ -18,7 +18,7 @@ from mpreg_lab.cells.reading.kinds import is_for_threads
 from mpreg_lab.cells.reading.library_calls import Act
 from mpreg_lab.cells.reading.objects import NOTHING, Existing, Object, Trait, Value, changes_with, has, reach, union
 from mpreg_lab.cells.reading.process_uses import ProcessUse
-from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
+from mpreg_lab.cells.reading.scopes import assigned_names, free_names, names_in, root_of
 from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.libraries.calls import Certainty, change_by_method
 from mpreg_lab.support.remarks import Advice, Note
@@ -313,7 +313,7 @@ class Flow:
         self._makers.update(dict.fromkeys(effects.defined, statement))
         code = self._code_in(union(map(self._before, effects.reads)) | effects.defined)
         late = statement.late = _names_of(code)
-        self.needed |= late.union(effects.reads, *effects.formula_names.values())
+        self.needed |= late.union(effects.reads, *effects.formula_names.values(), *effects.query_names.values())
         statement.is_here = statement.position < self.rules.here or self._can_run_first(statement)
         if statement.is_here:
             self.here.append(statement)
@@ -884,7 +884,8 @@ class Flow:
             if not stale:
                 continue
             self._read(statement, function.code.names - statement.effects.certain)
-            self._read(statement, sorted(statement.effects.formula_names.get(function.code, ())))
+            for named in (statement.effects.formula_names, statement.effects.query_names):
+                self._read(statement, sorted(named.get(function.code, ())))
             holders = [name for name, objects in held.items() if function in objects]
             is_named = all(self._before(name) == {function} and name not in self.latest for name in holders)
             if function.code.is_plain and is_named:
@@ -910,9 +911,13 @@ class Flow:
     ) -> dict[Object, set[str]]:
         """Return the stale variables of each function, with those of the functions that it may call."""
         stale = {each: {name for name in _names_of([each]) if self._is_stale(name, each, statement)} for each in code}
+        loop = statement.written.loop  # Its variables are global, unlike those of the comprehension that replaces it.
+        bound = set() if loop is None else set(assigned_names(loop))
         for each in code:
             assert each.code is not None
             stale[each].update(statement.effects.formula_names.get(each.code, ()))
+            queried = statement.effects.query_names.get(each.code, ())
+            stale[each].update(name for name in queried if name in bound or self._is_stale(name, each, statement))
         todo = [each for each in code if stale[each]]
         if not todo:
             return stale
