@@ -119,6 +119,8 @@ class Dispatcher:
         self._stream.expect(logbook.log.total, prepared.options.jobs)
         self._results = self._stream.start()
         self._returned = 0
+        self._computed_s = 0.0
+        """The time of these iterations without the node's checks between them, which brief ones would not outweigh."""
         self._result_bytes: int | None = None
         """The size of the results of one iteration, lately."""
         self._sending = Mean()
@@ -297,6 +299,7 @@ class Dispatcher:
         if not self._returned:
             self._first_result_s = runtime.monotonic()
         self._returned += count
+        self._computed_s += sum(result.times_s) or result.work_s
         size_bytes = 0 if result.traces is None else result.traces.size_bytes // count
         self._result_bytes = max(size_bytes, (self._result_bytes or 0) // 2)
         # Recording and replaying are mixed with the user's code, and a clock would take longer than they do.
@@ -329,7 +332,7 @@ class Dispatcher:
         if is_hit or self._logbook.has_effects or self._prepared.options.for_each_item != ["--cache"]:
             return False
         total = self._logbook.log.total
-        return policy.is_too_brief_for_cache(done=self._returned, work_s=self._meter.on_nodes_s, total=total)
+        return policy.is_too_brief_for_cache(done=self._returned, work_s=self._computed_s, total=total)
 
     def remove_notes(self, error: BaseException) -> None:
         """Remove the notes that only mean something for `parallel_map`, and what speaks of a batch."""
