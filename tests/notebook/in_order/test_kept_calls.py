@@ -465,20 +465,19 @@ def test_a_cell_says_if_its_calls_overwrite_one_file(kernel, path, is_one):
 
 
 @pytest.mark.parametrize(
-    ("flags", "count", "calls_made"),
-    [("--cache", 600, [1, 1]), ("--cache", 60, [1, 0]), ("--cache --always", 150, [1, 0])],
+    ("flags", "count", "is_last_cached"),
+    [("--cache", 600, False), ("--cache", 60, True), ("--cache --always", 150, True)],
 )
-def test_only_a_long_loop_of_brief_calls_leaves_the_cache(kernel, monkeypatch, flags, count, calls_made):
-    monkeypatch.setattr(policy, "_HIT_S", 0.005)  # On a busy machine too, these calls are briefer.
+def test_only_a_long_loop_of_brief_calls_leaves_the_cache(kernel, monkeypatch, flags, count, is_last_cached):
+    monkeypatch.setattr(policy, "_HIT_S", 0.05)  # On a busy machine too, these calls are briefer.
     monkeypatch.setattr(policy, "_ALWAYS_CACHED", 60)
     monkeypatch.setattr(policy, "_CACHED_SAMPLE", 20)
-    monkeypatch.setattr(calls, "SLOW_S", 60)  # So the last call only comes from the cache as an iteration.
-    setup = f"""
-        def value(n):
-            if n == {count - 1}:
-                work()
-            return n % 7
-    """
-    cell = f"total = 0\nfor n in range({count}):\n    total += value(n)"
+    monkeypatch.setattr(calls, "SLOW_S", 60)  # So a call only comes from the cache as an iteration.
+    kernel.begin("def tagged(n):\n    return n, os.urandom(8).hex()")
+    cell = f"pairs = [tagged(n) for n in range({count})]\nprint(sum(n for n, _ in pairs), pairs[0][1], pairs[-1][1])"
 
-    assert kernel.calls(f"%%mpreg_parallel {flags}", setup, cell) == calls_made
+    first, second = (kernel.run(f"%%mpreg_parallel {flags}", cell)[0].printed.split() for _ in range(2))
+
+    assert first[:2] == second[:2]
+    assert int(first[0]) == sum(range(count))
+    assert (first[2] == second[2]) == is_last_cached
