@@ -26,6 +26,8 @@ PATTERNS = {
     r'<section class="mpreg-added">.*?</section>': "",
     r'(<img class="mpreg-timing")[^>]*>': r"\1>",
     r'(<span class="mpreg-timing")[^>]*>[^<]*</span>': r"\1></span>",
+    # The text of a figure says how its cell was divided, and where its iterations have run.
+    r"^(RunFigure\((?:graph|timeline|latency)), .*": r"\1)",
     # `%mpreg status` has this line only on some machines.
     r"a template process prepares the next nodes.*\n?": "",
     # The place of a warning. The release decides whether its line is a step, or runs in the notebook.

@@ -184,6 +184,8 @@ def test_the_figures_of_a_cell_pass_wherever_its_loop_has_run(tmp_path: Path):
     cells = [setup, "%%mpreg_workflow -o run\nwaited = [wait(n) for n in range(8)]", "run.timeline()", "run.latency()"]
     notebook = execute(new_notebook(cells=list(map(new_code_cell, cells))), tmp_path)
     notebook.cells[0].source = setup.replace("PAUSE_S = 0", "PAUSE_S = 0.7")
+    [latency] = notebook.cells[3].outputs
+    latency.data["text/plain"] = "RunFigure(latency, 8 steps: 8 done)"  # In 1.5.0, the lines of this cell were steps.
     nbformat.write(notebook, tmp_path / "figures.ipynb")
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
 

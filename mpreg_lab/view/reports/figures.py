@@ -21,7 +21,6 @@ from mpreg_lab.view.drawing.graph import WIDE_PX, page_scene, svg
 from mpreg_lab.view.drawing.latency_svg import latency_svg
 from mpreg_lab.view.formats.style import text_width
 from mpreg_lab.view.summaries.incidents import incidents
-from mpreg_lab.view.summaries.statements import ObservedRecord
 from mpreg_lab.workflow.record import RunRecord
 
 from .state import headline
@@ -79,22 +78,17 @@ def graph(record: RunRecord) -> RunFigure:
     """Draw the dependency graph, coloured by state."""
     head = "; ".join(filter(None, (headline(record), incidents(record))))
     picture = svg(page_scene(record, page_px=WIDE_PX), record)
-    return RunFigure(_title("graph", record), picture, head)
+    return RunFigure(f"graph, {headline(record)}", picture, head)
 
 
 def timeline(record: RunRecord) -> RunFigure:
     """Draw one lane per node and one bar per attempt, coloured by function, below the faults."""
-    return RunFigure(_title("timeline", record), timeline_svg(record), "Timeline")
+    return RunFigure(f"timeline, {headline(record)}", timeline_svg(record), "Timeline")
 
 
 def latency(record: RunRecord, *, by_node: bool = False) -> RunFigure:
     """Draw the run times of each function, and how the time of its steps divides."""
-    return RunFigure(_title("latency", record), latency_svg(record, by_node=by_node), "Latency by function")
-
-
-def _title(kind: str, record: RunRecord) -> str:
-    # nbval compares this text, so it leaves out the rest of the headline: where iterations have run depends on timing.
-    return f"{kind}, {record.statement_summary if isinstance(record, ObservedRecord) else headline(record)}"
+    return RunFigure(f"latency, {headline(record)}", latency_svg(record, by_node=by_node), "Latency by function")
 
 
 class _Pen:

@@ -209,7 +209,8 @@ class ObservedRecord(LinesRecord):
         if self.status is RunStatus.RUNNING:
             done = sum(count for status, count in counts.items() if status.succeeded)
             return f"{done:,} of {counted(self._statements, 'statement')} done"
-        text = self.statement_summary
+        states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
+        text = f"{counted(self._statements, 'statement')}: {states}"
         hits, calls = self.kept_calls
         if calls:
             text += f" · {counted(calls, 'call')} " + (f"({hits:,} cached)" if hits else "kept")
@@ -219,13 +220,6 @@ class ObservedRecord(LinesRecord):
         if self.status is not RunStatus.DONE and done < total:
             return f"{text} · {done:,} of {counted(total, 'iteration')} done"
         return f"{text} · {counted(done, 'iteration')}" if done else text
-
-    @property
-    def statement_summary(self) -> str:
-        """The number of statements by status, such as `4 statements: 3 done, 1 failed`."""
-        counts = self.statement_counts
-        states = ", ".join(f"{counts[status]:,} {status}" for status in StepStatus if counts[status])
-        return f"{counted(self._statements, 'statement')}: {states}"
 
     @property
     def statement_counts(self) -> Counter[StepStatus]:
