@@ -87,7 +87,10 @@ def pytest_itemcollected(item: Any) -> None:
 
 
 def _set_up_notebook(notebook: Any, start_kernel: Callable[[], None]) -> None:
-    """Start the kernel of nbval with an empty default store. Otherwise, a second test would only see cached steps."""
+    """Let nbval see updated outputs, and start its kernel with an empty default store.
+
+    With the user's store, a second test would only see cached steps.
+    """
     from .updated_outputs import Updates
 
     notebook.get_kernel_message = Updates(notebook.get_kernel_message)

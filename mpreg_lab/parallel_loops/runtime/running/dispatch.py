@@ -120,7 +120,7 @@ class Dispatcher:
         self._results = self._stream.start()
         self._returned = 0
         self._computed_s = 0.0
-        """The time of these iterations without the node's checks between them, which brief ones would not outweigh."""
+        """The time of the user's code in the iterations that have returned, without the node's own checks."""
         self._result_bytes: int | None = None
         """The size of the results of one iteration, lately."""
         self._sending = Mean()
