@@ -292,7 +292,7 @@ def test_a_wrong_value_fails_although_its_repetition_passes(fault, exit_code, tm
     monkeypatch.setattr(command, "Record", lambda _: record)
     monkeypatch.setattr(command, "_MOST_REPEATS", 1)
     monkeypatch.setattr(sys, "path", list(sys.path))
-    options = Namespace(commit=None, jobs=1, verbose=False, weekly=False, batch=None)
+    options = Namespace(eager=False, commit=None, jobs=1, verbose=False, weekly=False, batch=None)
 
     assert command.check([steady, unsteady], options) == exit_code
     assert "UNSTEADY own/unsteady" in capsys.readouterr().out
