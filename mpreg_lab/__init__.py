@@ -109,7 +109,7 @@ __all__ = [
     "validate",
 ]
 
-__version__ = "2.0.0.dev0"
+__version__ = "2.0.0"
 
 _MODULES = {
     "client.aio": ("AsyncClient",),
