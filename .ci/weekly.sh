@@ -12,15 +12,18 @@ part_weekly() {
   from_debian chromium fonts-dejavu-core
   from_conda_forge firefox firefox geckodriver
   make install
-  local libraries=$PWD/build/long/site-packages
+  local libraries=$PWD/build/long/site-packages numba=$PWD/build/long/numba
   if [[ constraints.txt -nt build/long/installed ]]; then
     .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
-      torch==2.16.0 jax pint numba mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
+      torch==2.16.0 jax pint mpmath statsmodels rdkit opencv-python-headless mlflow-skinny plotly rich \
       uvloop cython setuptools import-ipynb transformers==5.27.1 sentence-transformers==6.4.0
+    # Numba supports a new NumPy some months late, so it brings the version that it needs.
+    .venv/bin/pip install --quiet --upgrade --target "$numba" --only-binary :all: numba
     touch build/long/installed
   fi
+  PYTHONPATH=$numba .venv/bin/pytest --runweekly -m weekly -k numba -n 0 tests/cluster/copies tests/notebook/workflow
   PATH=$PATH:$PWD/build/firefox/bin PYTHONPATH=$libraries \
-    .venv/bin/pytest --runweekly -m "weekly or hypothesis" --hypothesis-profile thorough --durations 20
+    .venv/bin/pytest --runweekly -m "weekly or hypothesis" -k "not numba" -n auto --hypothesis-profile thorough --durations 20
 }
 
 # The first tier, as far as it needs only the extra "test".
