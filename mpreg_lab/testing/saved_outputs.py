@@ -32,6 +32,7 @@ PATTERNS = {
     r"a template process prepares the next nodes.*\n?": "",
     # The place of a warning. The release decides whether its line is a step, or runs in the notebook.
     r"<(?:cell|workflow) [0-9a-f]{8}>(?=:\d+: )": "<workflow>",
+    r"(?<!\S)\S*ipykernel_\d+[\\/]\d+\.py(?=:\d+: )": "<workflow>",
     # Which node gets a step depends on which one was free.
     r"( on node (?:'|&#x27;)node-)\d+": r"\1",
     # The steps of a comparison are sorted by their times.

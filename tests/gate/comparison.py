@@ -260,6 +260,15 @@ class _SavedCell(IPyNbCell):
 def nbval_difference(code: str, seen: Seen, saved: list[Output]) -> str:
     """Return why nbval, with the plugin of the package, fails a cell. Empty: it passes."""
     cell = type.__call__(_SavedCell, code)  # pytest reserves the ordinary call for its collectors.
-    if cell.compare_outputs(*(coalesce_streams(nbformat.from_dict(each)) for each in (seen.outputs, saved))):
+    if cell.compare_outputs(*(coalesce_streams(_as_printed(each)) for each in (seen.outputs, saved))):
         return ""
     return cell.difference or cell.comparison_traceback[0]
+
+
+def _as_printed(outputs: list[Output]) -> list[nbformat.NotebookNode]:
+    """Give warnings the file of a cell again, for which records have a placeholder. The plugin knows that file."""
+    nodes: list[nbformat.NotebookNode] = nbformat.from_dict(outputs)
+    for node in nodes:
+        if "text" in node:
+            node.text = node.text.replace("<cell>:", "/tmp/ipykernel_1/1.py:")
+    return nodes

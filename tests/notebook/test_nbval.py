@@ -192,3 +192,20 @@ def test_the_figures_of_a_cell_pass_wherever_its_loop_has_run(tmp_path: Path):
     ran = subprocess.run(command, cwd=tmp_path, env=os.environ | AS_USER, capture_output=True, text=True, check=False)
 
     assert "4 passed" in ran.stdout, ran.stdout
+
+
+@pytest.mark.slow
+def test_a_warning_of_a_line_in_the_notebook_is_compared_without_the_file_of_its_cell(tmp_path: Path):
+    warns = "%%mpreg_workflow\nwarnings.warn('low rate');"
+    cells = ["%load_ext mpreg_lab\nimport warnings\nwarnings.simplefilter('always')", warns[:-1], warns, warns]
+    notebook = execute(new_notebook(cells=list(map(new_code_cell, cells))), tmp_path)
+    [as_step], [edited] = (cell.outputs for cell in notebook.cells[2:])
+    as_step.text, places = re.subn(r"^\S+\.py(?=:2: )", "<workflow 59593310>", as_step.text)  # As 1.5.0 has saved it.
+    edited.text = edited.text.replace("low", "high")
+    nbformat.write(notebook, tmp_path / "warnings.ipynb")
+    command = [sys.executable, "-m", "pytest", "-p", "tests.support.kernel_ports", "--nbval", "--nbval-current-env"]
+
+    ran = subprocess.run(command, cwd=tmp_path, env=os.environ | AS_USER, capture_output=True, text=True, check=False)
+
+    assert places == 1
+    assert re.findall(r"^FAILED \S*?\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE) == ["3"], ran.stdout
