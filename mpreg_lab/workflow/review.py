@@ -8,7 +8,7 @@ from typing import Any, cast
 
 import msgspec
 
-from .steps.findings import EVERYTHING, FILES, PROCESS, PROGRAMS
+from .steps.findings import EVERYTHING, FILES, PROCESS, PROGRAMS, SHARED_MAPS
 from .steps.names import line_of
 from .steps.notices import Notice
 
@@ -16,7 +16,7 @@ WARNS = "warns"
 """Among what a node watches: it also warns of changed variables itself, as for a step that is not watched."""
 NO_LINKS = "no links"
 """Among what a node watches: nothing needs the links of the step, whose search visits all parts of its arguments."""
-OF_LOOP = FILES, PROGRAMS
+OF_LOOP = FILES, PROGRAMS, SHARED_MAPS
 """What a node watches with `OfLoop.notes_files`."""
 
 

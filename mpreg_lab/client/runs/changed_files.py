@@ -155,7 +155,8 @@ def may_change_files(function: Any) -> bool:
 @lru_cache(1024)
 def _may_change_files(code: CodeType) -> bool:
     found = mentions(code)
-    if any(map(conventions.opens_file, found.names)) and any(map(_WRITING_MODE.fullmatch, found.texts)):
+    opens = any(conventions.opens_file(name) or catalog.may_write(name) for name in found.names)
+    if opens and any(map(_WRITING_MODE.fullmatch, found.texts)):
         return True
     return any(map(_changes_files, found.names)) or ("os" in found.names and not _OF_OS.isdisjoint(found.names))
 

@@ -412,6 +412,8 @@ def _on_open(ledger: Observer, origin: Origin, file: Any, mode: object, flags: i
         ledger.touch(path, own=own)
     elif access and is_append and mode is None:
         ledger.log(path, own=own)
+    elif access and can_read and origin.frame is not None and origin.frame.f_code.co_qualname == "memmap.__new__":
+        ledger.map(path, own=own)
     elif access:
         ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)
 

@@ -159,6 +159,10 @@ class Observer:
         """Note that `os.open` has opened a file for appending."""
         self.change(path, Effect.APPENDED, own=own)
 
+    def map(self, path: str, *, own: bool = False) -> None:
+        """Note that `numpy.memmap` has opened an existing file, to change it in place."""
+        self.change(path, own=own)
+
     def touch(self, path: str, *, own: bool = False) -> None:
         """Note that `Path.touch` creates a file. Like an append, that keeps the rows of other calls."""
         self.change(path, Effect.APPENDED, own=own)

@@ -19,7 +19,7 @@ from mpreg_lab.effects import Effect, Version
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.system.paths import is_of_system
 from mpreg_lab.values.inspection.libraries import is_library
-from mpreg_lab.workflow.steps.findings import LOOKS, PROGRAMS, STAMP, Findings, StampedFile
+from mpreg_lab.workflow.steps.findings import LOOKS, PROGRAMS, SHARED_MAPS, STAMP, Findings, StampedFile
 
 from . import hooks
 from .hooks import path_of
@@ -38,7 +38,7 @@ class StepFiles(Observer):
     """The files that a call uses in the current context, inside of `watching`. The calls of a batch take turns.
 
     Args:
-        watched: See `LOOKS`, `PROGRAMS` and `STAMP` in `findings`.
+        watched: See `LOOKS`, `PROGRAMS`, `SHARED_MAPS` and `STAMP` in `findings`.
     """
 
     needs_all_files = False
@@ -47,6 +47,7 @@ class StepFiles(Observer):
         super().__init__()
         self._sees_looks = LOOKS in watched
         self._sees_programs = PROGRAMS in watched
+        self._shares_maps = SHARED_MAPS in watched
         self._named = [each.removeprefix(STAMP) for each in watched if each.startswith(STAMP)][:_MOST_FILES]
         self._stamps: dict[tuple[str, str], Version] = {}
 
@@ -76,6 +77,10 @@ class StepFiles(Observer):
 
     def log(self, path: str, *, own: bool = False) -> None:
         self.change(path, Effect.LOGGED, own=own)
+
+    def map(self, path: str, *, own: bool = False) -> None:
+        if not self._shares_maps:
+            super().map(path, own=own)
 
     def knows_all_about(self, path: str) -> bool:
         return False

@@ -60,6 +60,14 @@ def update(number):
     path = Path(FOLDER, "entries")
     old = path.read_text() if path.exists() else ""
     path.write_text(old + str(number))
+def fill(number):
+    np.lib.format.open_memmap(FOLDER + "/rows.npy", mode="r+")[number] = number
+def fill_and_update(number):
+    fill(number)
+    update(number)
+def mapped_scratch(number):
+    np.memmap(FOLDER + "/scratch", mode="w+", shape=1)[0] = number
+    return np.memmap(FOLDER + "/scratch", mode="r+")[0]
 def download(number):
     path = Path(FOLDER, "download")
     if not path.exists():
@@ -154,10 +162,20 @@ def test_a_returned_temporary_directory_raises(loop, names):
     assert loop(names["inside"], range(2)) == [[True]] * 2
 
 
-@pytest.mark.parametrize("function", ["scratch", "update"])
-def test_a_shared_file_raises(cluster, names, function):
+@pytest.mark.parametrize("function", ["scratch", "update", "fill_and_update", "mapped_scratch"])
+def test_a_shared_file_raises(cluster, names, function, tmp_path):
+    np.save(tmp_path / "rows.npy", np.zeros(6))
+
     with pytest.raises(RunError, match="another has used it"):
         list(cluster.map(names[function], range(6)))
+
+
+def test_calls_may_fill_one_memory_map(cluster, names, tmp_path):
+    np.save(tmp_path / "rows.npy", np.zeros(6))
+
+    list(cluster.map(names["fill"], range(6)))
+
+    assert np.load(tmp_path / "rows.npy").tolist() == [*range(6)]
 
 
 def test_each_process_may_have_a_scratch_file(cluster, names):
