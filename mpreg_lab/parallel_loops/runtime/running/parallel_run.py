@@ -445,7 +445,10 @@ class ParallelRun:
         """Whether the notebook runs the last iteration again, because a value that it leaves cannot be sent."""
         if len(self.waiting) > 1 or not self.reader.has_ended or returned.error or not returned.lacks_variables:
             return False
-        is_for_nodes = self._prepared.options.for_each_item or self._nodes.suitable()
+        options = self._prepared.options
+        # A workflow cell leaves Python's variables, even at the cost of a hit.
+        flags = [flag for flag in options.for_each_item if flag != "--cache" or not options.is_of_workflow]
+        is_for_nodes = flags or self._nodes.suitable()
         return not (is_for_nodes or self._prepared.context.on_threads or self._undo.lasting(returned.effects))
 
     def _undo_rest(self, position: int) -> None:
