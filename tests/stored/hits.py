@@ -58,11 +58,13 @@ def run_in(folder: Path, program: str, way: str) -> None:
 
 def write_fixture(program: str, commit: str) -> None:
     with tempfile.TemporaryDirectory() as name:
-        folder = Path(name)
-        archive = ["git", "archive", "--output", f"{folder}/package.zip", commit, "mpreg_lab"]
+        folder = Path(name, "package")
+        archive = ["git", "archive", "--output", f"{name}/package.zip", commit, "mpreg_lab"]
         subprocess.run(archive, cwd=HERE.parents[1], check=True)
-        shutil.unpack_archive(folder / "package.zip", folder)
+        shutil.unpack_archive(f"{name}/package.zip", folder)
         for way in WAYS:
+            # A kept call around a loop is a hit only in its own folder. It would hide the iterations of the next way.
+            folder = folder.rename(Path(name, way))
             run_in(folder, program, way)
         with zipfile.ZipFile(fixture_of(program, commit), "x", zipfile.ZIP_DEFLATED) as fixture:
             for path in sorted([*folder.glob("*.json"), *folder.glob("store/cache/*")]):
