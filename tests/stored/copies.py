@@ -32,6 +32,7 @@ WITH_CODE = {
     "1.4.0": "3.11",
     "1.5.0": "3.11",
     "fa53dd61": "3.11",
+    "2.0.0": "3.15",
     "format-2": "3.11",
     "format-3": "3.11",
     "format-4": "3.11",
@@ -47,7 +48,7 @@ WITH_CODE = {
 _AS_WRITTEN = """
 import sys
 sys.modules["pyarrow"] = None
-sys.version = "3.11.7 (main, May  9 2026, 07:35:25) [GCC 12.2.0]"  # Keys contain the build that wrote the fixtures.
+sys.version = "{}.{}.0 (main, Jan  1 2026, 00:00:00) [GCC]".format(*sys.version_info)  # As in write_fixtures.py.
 exec(compile(open("program.py").read().partition("if __name__")[0], "program.py", "exec"))
 """
 

@@ -13,7 +13,9 @@ from mpreg_lab import LoadResult, LocalCluster, parse_workflow
 from tests.stored.copies import FIXTURES
 from tests.stored.program import EXPORTED
 
-pytestmark = pytest.mark.parametrize("folder", [FIXTURES / "fa53dd61-exports"], ids=lambda folder: folder.name)
+pytestmark = pytest.mark.parametrize(
+    "folder", [FIXTURES / "fa53dd61-exports", FIXTURES / "2.0.0-exports"], ids=lambda folder: folder.name
+)
 
 OPTIONS = {
     "a": {

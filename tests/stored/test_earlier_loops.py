@@ -6,7 +6,7 @@ import pytest
 
 from mpreg_lab import DebugError, LocalCluster, Run
 from mpreg_lab.values.payload import Payload, loaded_error
-from tests.stored.copies import FIXTURES, PYTHON, continued, copy_of_store
+from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_store
 
 LOOPS_OF_RELEASES = [
     "66c23634-loops",
@@ -20,10 +20,15 @@ LOOPS_OF_RELEASES = [
     "1.4.0-loops",
     "1.5.0-loops",
     "fa53dd61-loops",
+    "2.0.0-loops",
 ]
 FIXTURE = "3793f42e-loops"
 HAS_THIS_PYTHON = PYTHON == "3.11"
 FAILED = "ZeroDivisionError"
+
+
+def has_this_python(fixture):
+    return WITH_CODE.get(fixture.removesuffix("-loops")) == PYTHON
 
 
 def invert(x):
@@ -214,7 +219,7 @@ def test_the_ranges_of_store_4_can_be_read_and_run_again(fixture, tmp_path):
         assert [step.attempts for step in tolerant.record.steps.values()] == [1 + (x % 10 == 0) for x in range(1, 25)]
         assert tolerant.record.steps["invert[2]"].printed == "inverting 3\n"
         assert all(0 <= step.ran_s < 60 for step in numbers.record.steps.values())
-        if HAS_THIS_PYTHON:
+        if has_this_python(fixture):
             assert objects.rerun()["predict"] == objects["predict"]
 
 
@@ -224,12 +229,14 @@ def test_the_items_of_apply_and_joblib_can_be_read_and_run_again(fixture, tmp_pa
     with LocalCluster(1, store=copy_of_store(fixture, tmp_path)) as cluster:
         for run, results in zip(cluster.runs[4:], saved, strict=True):
             assert [run[name] for name in run.record.steps] == results
-            if HAS_THIS_PYTHON:
+            if has_this_python(fixture):
                 again = run.rerun()
                 assert [again[name] for name in again.record.steps] == results
 
 
-@pytest.mark.parametrize("release", ["ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"])
+@pytest.mark.parametrize(
+    "release", ["ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61", "2.0.0"]
+)
 def test_the_stored_iterations_of_a_release_are_shown_as_iterations(release, tmp_path):
     with LocalCluster(1, store=copy_of_store(f"{release}-iterations", tmp_path)) as cluster:
         whole, failed = cluster.runs[:]

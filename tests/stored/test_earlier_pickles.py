@@ -10,7 +10,8 @@ from tests.stored.copies import FIXTURES
 
 
 @pytest.mark.parametrize(
-    "release", ["8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"]
+    "release",
+    ["8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61", "2.0.0"],
 )
 def test_the_pickled_runs_of_a_release_have_all_attributes_and_views(release):
     pairs = pickle.loads((FIXTURES / f"{release}-pickles" / "runs.pickle").read_bytes())

@@ -18,7 +18,7 @@ from tests.stored.copies import FIXTURES, PYTHON, WITH_CODE, continued, copy_of_
 
 OF_THIS_PYTHON = [name for name, python in WITH_CODE.items() if python == PYTHON]
 WITH_CACHE = ["8207e20c", "3793f42e", "66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", "1.1.0", "1.2.0"]
-WITH_CACHE += ["format-7", "1.3.0", "cached-results-6", "1.4.0", "cached-results-8", "1.5.0", "fa53dd61"]
+WITH_CACHE += ["format-7", "1.3.0", "cached-results-6", "1.4.0", "cached-results-8", "1.5.0", "fa53dd61", "2.0.0"]
 WITH_VALUES = ["ede5bb9", "format-2", "format-3", "format-4", "format-5", "format-6", *WITH_CACHE]
 with_values = pytest.mark.parametrize("store", WITH_VALUES, indirect=True)
 # The functions of these tests differ from those of program.py, which a rerun notices in newer formats.
@@ -158,7 +158,7 @@ def test_cached_results_load(store):
     assert store.cache.get(smallest.name, None).value() == 7
 
 
-@pytest.mark.python(3, 11, only=True)  # These stores have its code.
+@pytest.mark.python(3, 15, only=True)  # These stores have its code.
 @pytest.mark.parametrize("store", [name for name in OF_THIS_PYTHON if name in WITH_CACHE], indirect=True)
 def test_values_load_that_functions_of_the_package_restore(runs):
     found = runs["cached"]["oddities"]
@@ -201,14 +201,14 @@ with launched(store="store") as cluster, contextlib.redirect_stdout(io.StringIO(
 """
 
 
-@pytest.mark.parametrize("release", ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"])
+@pytest.mark.parametrize("release", ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61", "2.0.0"])
 def test_stored_log_records_are_neither_shown_nor_logged_again(release, tmp_path):
     results, printed, shown, logged = continued(f"{release}-logs", tmp_path, LOG_AGAIN)
 
     assert results == [6, 6]
     assert printed == "before\nafter\n"
     assert "before\nafter\n" in shown
-    assert logged == ("" if PYTHON == "3.11" else "item 2\n")  # Another Python has other cache keys.
+    assert logged == ("" if WITH_CODE[release] == PYTHON else "item 2\n")  # Another Python has other cache keys.
 
 
 def test_exceptions_have_the_digests_that_the_cache_keys_of_8207e20c_contain():

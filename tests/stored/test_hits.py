@@ -12,7 +12,7 @@ from mpreg_lab.parallel_loops.worker.trace import Event
 from tests.stored.hits import FOLDERS, answers_in, fixture_of, run_in
 
 WAYS = ["processes", pytest.param("threads", marks=pytest.mark.weekly)]
-SINCE_1_1 = ["1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61"]
+SINCE_1_1 = ["1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61", "2.0.0"]
 """fa53dd61 is the commit of release 1.5.0. The fixtures named 1.5.0 are from one of its candidates."""
 RELEASES = ["66c23634", "8728cc5a", "1be54e67", "ef127d35", "1.0.0", *SINCE_1_1]
 WITH_ITERATIONS = ["1be54e67", "format-2", "ef127d35", "format-3", "1.0.0", "format-4", *SINCE_1_1]
@@ -32,7 +32,8 @@ def without_stamps(results):
 @pytest.mark.parametrize("release", mostly_weekly(RELEASES))
 def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
     # The step that lists the items of a result gave wrong ones for a generator that reuses its object.
-    assert_hits("cached_work.py", release, way, tmp_path, doubtful=["step for size in sizes if size"])
+    doubtful = [] if release == "2.0.0" else ["step for size in sizes if size"]
+    assert_hits("cached_work.py", release, way, tmp_path, doubtful=doubtful)
 
 
 @pytest.mark.parametrize("way", WAYS)
@@ -69,8 +70,9 @@ def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tm
     assert (tmp_path / "job.log").read_text() == ""
 
 
-def test_the_calls_that_a_notebook_has_kept_are_hits(tmp_path):
-    assert_hits("kept_calls.py", "format-1", "processes", tmp_path)
+@pytest.mark.parametrize("release", ["format-1", "2.0.0"])
+def test_the_calls_that_a_notebook_has_kept_are_hits(release, tmp_path):
+    assert_hits("kept_calls.py", release, "processes", tmp_path)
 
 
 def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():

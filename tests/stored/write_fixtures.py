@@ -19,6 +19,7 @@ HERE = Path(__file__).parent
 START = """
 import sys
 sys.modules["pyarrow"] = None
+sys.version = "{}.{}.0 (main, Jan  1 2026, 00:00:00) [GCC]".format(*sys.version_info)  # Cache keys contain the build.
 exec(compile(open("program.py").read(), "program.py", "exec"))
 """
 
