@@ -100,7 +100,8 @@ def check(programs: list[Program], options: argparse.Namespace) -> int:
             _for_each([[program] for program in failed], check_alone, package, options.jobs)
     if options.weekly and not (options.names or options.parallel or options.eager or options.batch):
         for reason in set(reasons).difference(*(verdict.reasons for verdict in verdicts.values())):
-            _say(f"No program needs this reason: {reason}")
+            if not getattr(reason, "in_order", False):  # Those are for `--eager`.
+                _say(f"No program needs this reason: {reason}")
     worse = [program.name for program in programs if verdicts[program.name].findings]
     for name in worse:
         _say(f"WORSE in batch {batch_of[name]}: {verdicts[name].findings[0]}")
