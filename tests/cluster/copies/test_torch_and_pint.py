@@ -275,7 +275,6 @@ def test_a_slow_cell_leaves_a_loader_with_processes_in_the_notebook(torch, tmp_p
     assert "may differ" not in seen.said
 
 
-@pytest.mark.filterwarnings("ignore:.*torch.jit")
 def test_a_watched_seed_is_seen_and_can_be_compiled():
     torch = pytest.importorskip("torch")
 
@@ -283,12 +282,13 @@ def test_a_watched_seed_is_seen_and_can_be_compiled():
         torch.manual_seed(1)
         return torch.rand(1)
 
-    watch = SeedWatch()
+    watch, manual_seed = SeedWatch(), torch.manual_seed
     watch.start()
     try:
+        assert torch.manual_seed is manual_seed  # Compilers know it by its address.
         torch.cuda.manual_seed_all(1)
         assert watch.active == set()
-        assert draw() == torch.jit.script(draw)()
+        assert draw() == torch.compile(draw, backend="eager")()
         assert watch.active == {"torch"}
     finally:
         watch.stop()
