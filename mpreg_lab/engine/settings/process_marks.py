@@ -114,6 +114,10 @@ class ProcessMarks:
                 found.append((probe.name, probe.kind))
         return found + self.changes_of_context()
 
+    def has_changed(self, name: str) -> bool:
+        """Whether one of the parts that `changes` can name differs, whoever has changed it."""
+        return name in dict(self.changes([setter for probe in self._probes for setter in probe.setters]))
+
     def changes_of_context(self) -> list[tuple[str, Kind]]:
         """Return the `changes` that only the current context or thread has."""
         settings = _settings_of_context()

@@ -339,6 +339,8 @@ class _Replay:
             case ast.With():
                 # A context without a variable, such as `torch.no_grad()`, is a setting that holds here too.
                 items = [ast.withitem(_call("inside")), *(item for item in node.items if item.optional_vars is None)]
+                if any(each.node in self._overtaken for each in lines_in([line])):
+                    items.append(ast.withitem(_call("with_own_settings")))
                 return [_at(node, _tell("take")), _at(node, ast.With(items, blocks[0])), _at(node, _tell("take"))]
             case ast.Try():
                 return [_try(node, blocks)]

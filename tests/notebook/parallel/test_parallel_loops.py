@@ -408,6 +408,31 @@ def test_an_exception_of_a_line_in_the_notebook_reaches_the_handler_around_it(no
     assert (seen.error, seen.said) == (None, "")
 
 
+IN_CONTEXT = """
+for i in range(4):
+    with {}:
+        v = slow(i)
+        note(v)
+        out.append((slow(i), np.geterr()["divide"], pd.options.display.precision))
+"""
+NOTES = "import numpy as np, pandas as pd\nout, notes = [], []\ndef note(v):\n    notes.append(v)\n"
+
+
+@pytest.mark.parametrize("context", ["np.errstate(all='ignore')", "pd.option_context('display.precision', 2)"])
+def test_the_context_of_a_loop_is_no_change_of_a_setting(notebook, context):
+    seen = notebook.compare(NOTES, IN_CONTEXT.format(context))
+
+    assert (seen.error, seen.here, seen.said) == (None, 0, "")
+
+
+def test_a_hidden_change_of_a_setting_inside_its_context_is_noticed(notebook):
+    notebook.begin(NOTES + "    getattr(np, 'set' + 'err')(divide='raise')")
+
+    seen = notebook.run("%%mpreg_parallel --always" + IN_CONTEXT.format("np.errstate(all='ignore')"))
+
+    assert "changes the settings of numpy errors" in str(seen.error)
+
+
 def test_the_notebook_computes_a_last_value_that_cannot_be_sent(notebook):
     cell = "for i in range(3):\n  lazy = (x for x in [i, -i])\n  out.append(slow(next(lazy)))"
 

@@ -27,6 +27,7 @@ from mpreg_lab.engine.calling.loop_batches import CHECKS_ITSELF
 from mpreg_lab.engine.items.reach import Reach
 from mpreg_lab.engine.settings.library_values import libraries_of
 from mpreg_lab.engine.settings.open_contexts import open_contexts
+from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.engine.tracking.unseen import uses_clock
 from mpreg_lab.engine.tracking.watch import are_observed, paths_for_native_code
 from mpreg_lab.parallel_loops.analysis.accesses import FIGURE, FOLDERS, GENERATORS, is_own_function, is_trivial
@@ -470,11 +471,12 @@ class Prepared:
 
     # --- checks in the notebook ---
 
-    def changed_here(self, *, has_run_work: bool) -> Reason | None:
+    def changed_here(self, *, has_run_work: bool, settings: ProcessMarks | None = None) -> Reason | None:
         """Return what has changed in the notebook since the preparation, although the work reads it.
 
         Args:
             has_run_work: Whether the work has run in this process too.
+            settings: Those that the work has had at this place. None: those of the preparation.
         """
         variables = self.division.variables
         for name in self.context.scope.outdated():
@@ -491,8 +493,10 @@ class Prepared:
                 # Clients note their traffic, and are what threads are for.
                 if not (self.options.threads and kinds.is_client(self.outer.get(change.name))):
                     return changes(change.name)
-            elif change.kind == "setting" and not (change.name == "rcParams" and FIGURE in variables.carried):
-                return Reason(0, f"changes {change.name}", Cause.SETTING)
+            elif change.kind == "setting":
+                is_of_figure = change.name == "rcParams" and FIGURE in variables.carried
+                if not is_of_figure and (settings is None or settings.has_changed(change.name)):
+                    return Reason(0, f"changes {change.name}", Cause.SETTING)
         return None
 
     def _seeded(self) -> set[str]:

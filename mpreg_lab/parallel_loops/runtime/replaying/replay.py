@@ -18,6 +18,7 @@ from types import FunctionType
 from typing import Any
 
 from mpreg_lab.earlier_cells import note_seeds
+from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from mpreg_lab.log_records import deliver
 from mpreg_lab.parallel_loops.analysis.sweep_levels import Place
 from mpreg_lab.parallel_loops.runtime.reading.draws import RanAhead
@@ -48,6 +49,7 @@ class Player:
         on_row: See `Logbook.note_replayed`. None: inner loops have no rows.
         sent: The variables that have arrived during the current iteration, in their order.
         has_seeds: Whether the work is known to seed a global generator.
+        settings: Those at the beginning of the `with` block that it is in. None: it is in none.
     """
 
     def __init__(
@@ -72,6 +74,7 @@ class Player:
         self._raised: BaseException | None = None
         self._warnings: set[str] = set()
         self.has_seeds = False
+        self.settings: ProcessMarks | None = None
         self.on_row: Callable[[Place, Collection[str], Sequence[str], bool], None] | None = None
         self.sent: list[str] = []
         self._states: dict[str, Any] = {}
@@ -212,6 +215,15 @@ class Player:
             following = (event for event, _ in self._trace[self._position :] if event <= Event.SUPPRESSED)
             if error is not self._raised or next(following, None) != Event.SUPPRESSED:
                 raise
+
+    @contextmanager
+    def with_own_settings(self) -> Iterator[None]:
+        """Note the settings that a context of the loop has made. The work has had these too."""
+        outer, self.settings = self.settings, ProcessMarks(generators=())
+        try:
+            yield
+        finally:
+            self.settings = outer
 
     def _apply(self, event: int, value: Any) -> None:
         if event in (_NEEDED, _OTHERS):

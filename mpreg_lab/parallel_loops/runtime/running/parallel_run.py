@@ -673,7 +673,7 @@ class ParallelRun:
         if reason is None and self._calls_in_order:
             reason = self._conflicts.seeded_for_work()
         if reason is None and (is_suspect or not self._replayed) and not prepared.context.on_threads:
-            reason = prepared.changed_here(has_run_work=False)
+            reason = prepared.changed_here(has_run_work=False, settings=self._player.settings)
         if reason is None:
             return False
         is_ahead = any(reason.variable in line.accesses.reads for line in prepared.division.before)
