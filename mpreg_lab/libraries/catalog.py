@@ -195,6 +195,8 @@ leaves_results = _fact(
 """Calls that match `conventions.may_set`, but only affect speed or messages."""
 sets_on_argument = _fact()
 """Calls that match `conventions.may_set`, but only change their first argument."""
+sets_environment = _fact(r"mlflow\.set_(experiment|tracking_uri)")
+"""Setters that also put their value into the environment, which nodes get."""
 returns_settings = _fact(r"_?decimal\.getcontext logging\.getLogger")
 
 

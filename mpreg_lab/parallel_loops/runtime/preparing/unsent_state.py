@@ -157,7 +157,8 @@ def _called_setters(texts: Iterable[str], variables: Mapping[str, Any]) -> Itera
         if not callable(setter) or not all(isinstance(owner, ModuleType) for owner in owners):
             continue
         library = library_of(owners[-1].__name__ if owners else module_of(setter)).lstrip("_")
-        if catalog.sets_on_argument(f"{library}.{path.rpartition('.')[2]}"):
+        origin = f"{library}.{path.rpartition('.')[2]}"
+        if catalog.sets_on_argument(origin) or catalog.sets_environment(origin):
             continue
         if statement:
             if library == "duckdb":  # Its functions use a default connection, which each process has for itself.
