@@ -174,8 +174,8 @@ def test_a_parallel_loop_notices_an_attribute_that_a_call_has_set(notebook, valu
 
     seen = notebook.run("%%mpreg_parallel --always\nout = [evaluate(value, n) for n in range(6, 10)]")
 
-    assert "changes 'value'" in seen.said
-    if "threads" not in seen.said:  # Threads have changed the original, so the loop only warns.
+    assert "changes 'value'" in str(seen.error or seen.said)
+    if "run on threads" not in str(seen.error):  # Threads have changed the original, so the loop raises.
         assert notebook.run("print(out, value.latest)").printed == "[6, 1, 1, 1] 9\n"
 
 
@@ -185,8 +185,8 @@ def test_the_items_of_a_parallel_loop_keep_an_attribute_that_a_call_has_set(note
 
     seen = notebook.run("%%mpreg_parallel --always\nout = [evaluate(value, 6) for value in values]")
 
-    assert "changes 'value'" in seen.said
-    if "threads" not in seen.said:  # Iterations on threads are never repeated, so the loop only warns.
+    assert "changes 'value'" in str(seen.error or seen.said)
+    if "run on threads" not in str(seen.error):  # Iterations on threads are never repeated, so the loop raises.
         after = notebook.run("print(out, [value.latest for value in values])")
         assert after.printed == "[6, 6, 6, 6] [6, 6, 6, 6]\n"
 

@@ -3,6 +3,7 @@
 import pytest
 
 from mpreg_lab.errors import RunError
+from mpreg_lab.notebook.clusters import Notebook
 from mpreg_lab.notebook.output import cell_stages
 from mpreg_lab.stages import splitter
 from mpreg_lab.stages.failures import is_computed
@@ -302,9 +303,13 @@ MOVED = [
 @pytest.mark.parametrize("form", MOVED)
 @pytest.mark.parametrize(("function", "setup"), [("noise", "np.random.seed(1)"), ("next_id", "")])
 def test_calls_that_depend_on_those_before_them_stay_in_the_notebook(notebook, form, function, setup):
-    run = compare(notebook, form.format(function), STATE + setup)
+    plain, seen = notebook.both_as_workflow(SETUP + STATE + setup, form.format(function))
 
-    assert f"{function}(n)" not in fan_outs(run) or is_computed(run, f"{function}(n)")
+    assert (seen.error, seen.differences(plain)) == (None, [])
+    for run in Notebook(notebook.shell.user_ns).runs(None)[
+        -1:
+    ]:  # If the notebook has run the only line, there is none.
+        assert f"{function}(n)" not in fan_outs(run) or is_computed(run, f"{function}(n)")
 
 
 @pytest.mark.parametrize("form", MOVED)

@@ -119,7 +119,7 @@ def test_threads_can_run_shell_commands_and_magics(shown):
 
 @pytest.mark.weekly
 def test_the_remedies_for_a_cython_cell_work(shown):
-    shown("%load_ext Cython")
+    shown("import setuptools\n%load_ext Cython")  # Outside of site-packages, only its import provides distutils.
     shown("%%cython -c=-O0\ndef twice(int n):\n    return 2 * n")
 
     remedy = re.search(r"import sys, .*?'/cython'\)", shown("parallel_map(twice, [1, 2])"))[0]

@@ -9,7 +9,7 @@ from tests.docs.pages import ROOT, blocks
 from tests.notebook.parallel.comparing import open_notebook
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 
-pytestmark = pytest.mark.weekly
+pytestmark = [pytest.mark.weekly, pytest.mark.filterwarnings(r"ignore:codecs\.open:DeprecationWarning:mlflow")]
 
 CHART = "application/vnd.plotly.v1+json"
 TRACKING = """

@@ -22,7 +22,8 @@ from tests.notebook.magics.test_magics import run
 from tests.notebook.workflow.test_models import Notebook
 from tests.support.environments import ROOT
 
-pytestmark = pytest.mark.weekly
+# A library of transformers has that warning at its import.
+pytestmark = [pytest.mark.weekly, pytest.mark.filterwarnings("ignore:type .* has multiple Py_tp_repr")]
 on_linux = pytest.mark.skipif(sys.platform != "linux", reason="it needs shared memory")
 
 NET = """
