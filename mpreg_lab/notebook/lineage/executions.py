@@ -221,9 +221,11 @@ def cells_to_run(
     ordered = [cell for cell in in_order(cells) if not cell.is_gone]
     writers = {name: each for cell in ordered if (each := cell.latest) for name in each.variables if name in last}
     # `rows = []` gives another value each time if other cells fill the list.
-    filled = {
-        name for cell in ordered if (each := cell.latest) for name in each.writes if each.kind_of(name) == "change"
-    }
+    fillers = [
+        *owners.values(),
+        *(cell.latest for cell in ordered if cell.latest),
+    ]  # An owner may be deleted or edited.
+    filled = {name for each in fillers for name in each.writes if each.kind_of(name) == "change"}
     chosen = set(outdated)
     count = -1
     while count != len(chosen):
@@ -238,7 +240,7 @@ def cells_to_run(
             variables = cell.latest.variables if cell.latest else set()
             earlier = {name: above[name] for name in variables if name in above}
             above |= dict.fromkeys(variables, cell)
-            if any(name not in each.constants or (name in filled and name not in each.imports) for name, each in again):
+            if any(_gets_new_version(name, each, filled) for name, each in again):
                 chosen.add(cell)
             if cell not in chosen or cell.latest is None:
                 continue
@@ -262,6 +264,14 @@ def cells_to_run(
         if count == len(chosen):  # Before that, some of the cells that overwrite a variable are missing.
             chosen.update(each.cell for name, each in writers.items() if _is_hidden(name, each, holders.get(name)))
     return [cell for cell in ordered if cell in chosen]
+
+
+def _gets_new_version(name: str, source: Execution, filled: Collection[str]) -> bool:
+    """Whether the users of a name become outdated if its cell runs again."""
+    if name not in source.constants:
+        return True
+    was_reset = type(source.versions.get(name)) is object
+    return name not in source.imports and (name in filled or was_reset)
 
 
 def _is_hidden(name: str, last: Execution, holder: Execution | None) -> bool:

@@ -243,7 +243,8 @@ class Lineage:
             if source.cell not in below and not is_leftover:
                 kept.append((name, source))
                 is_new = source.cell in later and all(each.cell is not source.cell for _, each in before)
-                if is_new and self._seems_below(name, source, execution, cell):
+                has_strayed = cell.latest is not None and name in cell.latest.strayed and (name, source) in before
+                if has_strayed or (is_new and self._seems_below(name, source, execution, cell)):
                     execution.strayed.add(name)
                 continue
             if not before and cell.ids:  # An edit has begun to use it.
@@ -255,6 +256,9 @@ class Lineage:
             version = source.versions.get(name)
             if name not in source.imports and any(each.versions.get(name) != version for _, each in before):
                 execution.fed_back[name] = source.cell
+        # A cell cannot be below it for one name, and above it for another.
+        shown_below = {source.cell for name, source in kept if name in execution.strayed}
+        execution.strayed |= {name for name, source in kept if source.cell in shown_below}
         return tuple(dict.fromkeys(kept))
 
     def _seems_below(self, name: str, source: Execution, execution: Execution, cell: Cell) -> bool:
@@ -325,7 +329,8 @@ class Lineage:
                 self._own(name, execution)
             if (current := self._log().current) is not None:
                 current.of_workflows.update(origins)
-        if any(_has_gained(name, execution.cell) for name, execution in origins.items()):
+        # Only the page shows that a new cell is above others.
+        if any(_has_gained(name, each.cell, counts_new=bool(self._page)) for name, each in origins.items()):
             self._changed()
 
     def _own(self, name: str, execution: Execution) -> None:
@@ -670,9 +675,9 @@ def _arrows(cell: Cell) -> list[Input]:
     return [(name, each) for name, each in cell.inputs if name not in each.imports and name not in each.cell.dropped]
 
 
-def _has_gained(name: str, cell: Cell) -> bool:
-    """Whether a cell that has run before assigns a name for the first time."""
-    return cell.assigns_since.get(name) == cell.request.turn != cell.first_turn
+def _has_gained(name: str, cell: Cell, *, counts_new: bool) -> bool:
+    """Whether a cell assigns a name for the first time. Without `counts_new`, it must have run before."""
+    return cell.assigns_since.get(name) == cell.request.turn and (counts_new or cell.request.turn != cell.first_turn)
 
 
 def _unknown(execution: Execution) -> str:

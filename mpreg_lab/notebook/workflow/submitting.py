@@ -201,7 +201,7 @@ def begin_execution(
     names = cell_names(variables)
     lineage = names.lineage
     passed = lineage.read_workflow(cell.text, assigns=cell.options.assign)
-    origins = names.origins((in_functions | passed.reads) - {*assigned}, ()) | known
+    origins = names.origins((in_functions - {*assigned}) | passed.reads, ()) | known
     # A lambda in a loop mentions the loop's variable, but never sees its value from an earlier cell.
     of_loops = {used for used, write in passed.writes.items() if write.kind == "item"} - passed.reads
     written = {(used, source): repr(used) for used, source in origins.items() if used not in of_loops}

@@ -113,7 +113,11 @@ class DrawnNotebook:
 
 @pytest.mark.parametrize(
     "seeds",
-    [range(12), *(pytest.param(range(first, first + 100), marks=pytest.mark.weekly) for first in range(12, 400, 100))],
+    [
+        range(12),
+        (85, 144, 202, 215, 246, 340, 351, 379),  # Each needs a rule that the first ones do not.
+        *(pytest.param(range(first, first + 100), marks=pytest.mark.weekly) for first in range(12, 400, 100)),
+    ],
     ids=str,
 )
 def test_the_listed_cells_give_the_variables_of_a_run_from_the_top(cells, monkeypatch, seeds):
