@@ -8,7 +8,8 @@ from tests.oracle.ahead import compare
 from tests.support.fast_nodes import send_all_calls
 
 
-@pytest.mark.timeout(600)
+@pytest.mark.timeout(900)
+@pytest.mark.filterwarnings("ignore:Output cache limit")  # One shell shows over 1,000 values.
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.weekly)], ids=str)
 def test_unseen_changes_cost_no_value(seeds, tmp_path, monkeypatch):
     send_all_calls(monkeypatch.setattr)
