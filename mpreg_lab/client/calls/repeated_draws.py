@@ -11,7 +11,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Any
 
+from mpreg_lab.client.runs.code_versions import parts_without_data
 from mpreg_lab.errors import RunError
+from mpreg_lab.values.comparing.fingerprint import with_objects
 from mpreg_lab.values.copies.copying import IMMUTABLE
 from mpreg_lab.values.copies.differences import OF_ARGUMENTS, OWN_GENERATOR, name_of_state
 from mpreg_lab.values.copies.reducers import is_generator_class
@@ -92,6 +94,14 @@ class Draws:
             if not is_argument or len(self._drawn) < _MOST_KNOWN:
                 self._drawn.add(name)
         return None
+
+
+def generators_of(function: Any) -> list[Any]:
+    """Return the generators in the variables of a function and of its helpers."""
+    try:
+        return with_objects([part.value for part in parts_without_data(function).found], is_generator_class)[1]
+    except Exception:  # noqa: BLE001  # It reads objects of the user.
+        return []
 
 
 def _error(place: str, further: str) -> RunError:

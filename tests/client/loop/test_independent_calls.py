@@ -15,12 +15,16 @@ from mpreg_lab.errors import RunError
 pytestmark = pytest.mark.filterwarnings("ignore")
 
 CODE = """
-import enum, json, os, sqlite3, tempfile
+import enum, json, os, random, sqlite3, tempfile
 from pathlib import Path
 import numpy as np
 
 rng = np.random.default_rng(0)
 def draw(_): return rng.random()
+class Model:
+    def __init__(self): self.rng = random.Random(0)
+model = Model()
+def draw_of_model(*_): return model.rng.random()
 def draw_from(generator): return generator.random()
 def draw_in(item): return item["rng"].random()
 
@@ -123,6 +127,14 @@ def test_draws_from_copies_of_an_argument_raise(loop, names, kind):
 
     with pytest.raises(RunError, match="same random numbers"):
         loop(names["draw_in"], [{"rng": names["rng"]}, {"rng": names["rng"]}])
+
+
+def test_draws_raise_if_joblib_sends_each_task_alone(cluster, names):
+    task = joblib.delayed(names["draw_of_model"])
+    tasks = [task(0), task()]  # Tasks of several shapes are no items of a loop.
+
+    with joblib.parallel_config("mpreg", cluster=cluster), pytest.raises(RunError, match="same random numbers"):
+        joblib.Parallel(n_jobs=2, batch_size=10, pre_dispatch="all")(tasks * 10)
 
 
 def test_generators_with_one_seed_may_draw_equal_numbers(loop, names):
