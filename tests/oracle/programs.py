@@ -373,10 +373,16 @@ class Extra:
 
 
 def _modify_argument(writer: Writer) -> list[Cell]:
-    """Each call sees only its own change, and the notebook none. Plain Python creates a value for each call."""
+    """Each call sees only its own change, and the notebook none. Plain Python creates a value for each call.
+
+    In a workflow cell, calls can see each other's changes, as in Python. So they make the same one, to a new value.
+    """
     place = writer.choice.place
     source = f"def spoil$(x, value):\n    v = {place.read}\n    $alter(v, 3 + x)\n    return describe(v)"
     call = replace(writer.step_call(), function="spoil$", is_async=False)
+    if writer.choice.way.name == "workflow cell":
+        first = writer.statement(f"{source.replace('3 + x', '4')}\nspoilt$ = $build(1)", 0)
+        return [first, writer.call(replace(call, value="spoilt$"), replace(call, value="$build(1)"))]
     cells = [writer.statement(source, 0), writer.call(call, replace(call, value="$build(1)"))]
     if writer.choice.way.name == "joblib":  # As with joblib's own processes, arrays of 1 MB are read-only.
         cells[1] = replace(cells[1], error_words=cells[1].error_words or ("read-only",))

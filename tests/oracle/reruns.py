@@ -67,8 +67,8 @@ def check(run: Any, plan: Any, files: tuple[Any, Any], inputs: Callable[..., dic
             if step.status == "cached":
                 continue
             ran.append(member)
-            if not step.cache.reasons:
-                raise BrokenPromiseError(f"{name} ran without a reason")
+            if step.cache is None or not step.cache.reasons:
+                raise BrokenPromiseError(f"{name} ran without a reason: {step}")
             if (members is None) != any(reason.kind == "incomparable" for reason in step.cache.reasons):
                 raise BrokenPromiseError(f"{name} is wrongly marked or not marked as not comparable: {step.cache}")
             # Each of several equal calls has its own result.

@@ -13,7 +13,7 @@ import traceback
 import urllib.request
 import warnings
 from collections import Counter
-from contextlib import redirect_stderr
+from contextlib import contextmanager, redirect_stderr
 from pathlib import Path
 
 import matplotlib.pyplot as plt
@@ -140,6 +140,16 @@ FILLS_A_LIST = """
 """
 
 
+@contextmanager
+def may_raise_on_threads(loop, variable):
+    """A cell cannot repeat the work of threads, which has changed the notebook's own objects. It names the variable."""
+    try:
+        yield
+    except RunError as error:
+        if loop.cell.entrance not in MAGICS or loop.cell.cluster != "threads" or f"'{variable}" not in str(error):
+            raise
+
+
 @promise(may_stay=True)
 def test_a_change_of_a_global_variable_arrives_or_is_named(loop):
     loop(loop.define(FILLS_A_LIST), ITEMS)
@@ -151,25 +161,29 @@ def test_a_change_of_a_global_variable_arrives_or_is_named(loop):
 def test_a_change_that_only_one_late_item_makes_arrives_or_is_named(loop):
     loop.notebook.update(value=value, BAD=BAD)
 
-    loop(loop.define("odd_ones = []\ndef work(item): return value(item) == BAD and odd_ones.append(1)"), ITEMS)
+    with may_raise_on_threads(loop, "odd_ones"):
+        loop(loop.define("odd_ones = []\ndef work(item): return value(item) == BAD and odd_ones.append(1)"), ITEMS)
 
-    assert loop.notebook["odd_ones"] == [1] or "'odd_ones'" in loop.shown()
+        assert loop.notebook["odd_ones"] == [1] or "'odd_ones'" in loop.shown()
 
 
 @promise(without={"parallel_cell": "The change arrives, so there is no notice."}, clusters=IN_PROCESSES)
 def test_a_notice_appears_once_in_each_loop_and_not_at_a_line_of_the_package(loop):
     work = loop.define(FILLS_A_LIST)
-    for _ in range(2):
+    for loops in (1, 2):
         loop(work, FEW)
 
-        (notice,) = [line for line in loop.shown().splitlines() if "collected" in line]
-        assert PACKAGE not in notice
+        notices = [line for line in loop.shown().splitlines() if "collected" in line]
+        has_arrived = len(loop.notebook[f"collected_{loop.number}"]) == loops * len(FEW)
+        assert len(notices) == 1 or (has_arrived and not notices)
+        assert PACKAGE not in "".join(notices)
 
 
 def check_draws(loop, source):
     loop.define(source, "draw")
     if loop.cell.entrance in ("parallel_cell", "workflow_cell"):  # It runs in order, so no item can wait for another.
-        assert len(set(loop(loop.define("def work(item): return draw()"), FEW))) == len(FEW)
+        with may_raise_on_threads(loop, "model_"):
+            assert len(set(loop(loop.define("def work(item): return draw()"), FEW))) == len(FEW)
         return
     loop.notebook.update(starts=loop.starts, wait_for=wait_for)
     # The first item waits for another, so that both nodes draw. On one node, the draws would differ by chance.
