@@ -17,7 +17,8 @@ from mpreg_lab.system import permissions
 from tests.jobs.notebooks import COMMAND, GATE, alive, family, latest, outputs, printed, start, write
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.slow
+# The command runs in this process, where a weekly test may have imported JAX, which warns of each fork.
+pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings(r"ignore:os\.fork\(\) was called:RuntimeWarning")]
 
 ON_THREADS = "%load_ext mpreg_lab\n%mpreg start 2"
 

@@ -24,6 +24,8 @@ from mpreg_lab.workflow.model import Group
 PACKAGE = str(Path(mpreg_lab.__file__).parent)
 TIMERS = ("Executor.report_running", "_JobsByRun.all", "Job.current")
 """These run regularly, so their work depends on the speed of the machine."""
+OF_THREADS = ("_being_executed",)
+"""It reads the stacks of all threads, so its work depends on those that earlier tests have left."""
 
 
 def large(_: int) -> bytes:
@@ -95,7 +97,7 @@ def lines() -> Iterator[Counter[str]]:
 
     def count(frame: FrameType, *_: object) -> Any:
         code = frame.f_code
-        if not code.co_filename.startswith(PACKAGE) or code.co_qualname.startswith(TIMERS):
+        if not code.co_filename.startswith(PACKAGE) or code.co_qualname.startswith(TIMERS + OF_THREADS):
             return None
         counts[code.co_qualname] += 1
         return count
