@@ -35,7 +35,7 @@ from mpreg_lab.client.blocking import hide_internal_frames, wait
 from mpreg_lab.client.calls.futures import CallFuture, take_whole_output
 from mpreg_lab.client.calls.lookups import check_lookups
 from mpreg_lab.client.calls.open_run import OpenRun, open_run_of
-from mpreg_lab.client.calls.repeated_draws import Draws, PassedGenerators, generators_of
+from mpreg_lab.client.calls.repeated_draws import Draws, PassedGenerators
 from mpreg_lab.client.frontend import frontend
 from mpreg_lab.client.loop.pushed import PushedLoop, PushedRange
 from mpreg_lab.engine.settings.caller_context import CallerContext
@@ -289,9 +289,10 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
         packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
         options = self._options(tasks)
         # The function travels in the arguments, so each call has a copy of its generators.
-        generators = {key: generators_of(function) if self._remote else [] for key, function in functions.items()}
+        passed = self._calls.generators
+        generators = {key: passed.generators_of(each) if self._remote else [] for key, each in functions.items()}
         for task in tasks:
-            self._calls.generators.note(generators[_identity(task[0])])
+            passed.note(generators[_identity(task[0])])
             own: list[_Large] = []
             batch = self._batch((packed[_identity(task[0])], task[1], task[2]), own)
             large += own

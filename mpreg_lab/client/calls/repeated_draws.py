@@ -32,12 +32,14 @@ class PassedGenerators:
 
     Attributes:
         repeated: The states in which one generator was passed to several calls.
+        is_incomplete: Whether a function could not be searched, so that any generator may be repeated.
     """
 
     def __init__(self) -> None:
         self._passed: dict[str, list[Any]] = {}
         self._left = _SEARCHED_CALLS
         self.repeated: set[str] = set()
+        self.is_incomplete = False
 
     def note(self, arguments: Iterable[Any], *, forgets_equal: bool = False) -> bool:
         """Note the arguments of one call, and return whether they have a generator.
@@ -65,6 +67,14 @@ class PassedGenerators:
             equal += generators
         return bool(found)
 
+    def generators_of(self, function: Any) -> list[Any]:
+        """Return the generators in the variables of a function and of its helpers."""
+        try:
+            return with_objects([part.value for part in parts_without_data(function).found], is_generator_class)[1]
+        except Exception:  # noqa: BLE001  # It reads objects of the user. Any repeated draw then raises.
+            self.is_incomplete = True
+            return []
+
     def note_items(self, calls: Iterable[Iterable[Any]]) -> None:
         """Note further calls of a loop."""
         for arguments in islice(calls, self._left):
@@ -89,19 +99,11 @@ class Draws:
             is_argument = name.startswith(OF_ARGUMENTS)
             if name in self._drawn and not is_argument:
                 return _error(f"in {name.splitlines()[0]}", "")
-            if name in self._drawn and name in self._passed.repeated:
+            if name in self._drawn and (name in self._passed.repeated or self._passed.is_incomplete):
                 return _error("in their arguments", ". Or pass each call its own: rng.spawn(n)")
             if not is_argument or len(self._drawn) < _MOST_KNOWN:
                 self._drawn.add(name)
         return None
-
-
-def generators_of(function: Any) -> list[Any]:
-    """Return the generators in the variables of a function and of its helpers."""
-    try:
-        return with_objects([part.value for part in parts_without_data(function).found], is_generator_class)[1]
-    except Exception:  # noqa: BLE001  # It reads objects of the user.
-        return []
 
 
 def _error(place: str, further: str) -> RunError:

@@ -129,7 +129,10 @@ def test_draws_from_copies_of_an_argument_raise(loop, names, kind):
         loop(names["draw_in"], [{"rng": names["rng"]}, {"rng": names["rng"]}])
 
 
-def test_draws_raise_if_joblib_sends_each_task_alone(cluster, names):
+@pytest.mark.parametrize("is_searchable", [True, False])
+def test_draws_raise_if_joblib_sends_each_task_alone(cluster, names, monkeypatch, is_searchable):
+    if not is_searchable:
+        monkeypatch.setattr("mpreg_lab.client.calls.repeated_draws.parts_without_data", lambda _: 1 / 0)
     task = joblib.delayed(names["draw_of_model"])
     tasks = [task(0), task()]  # Tasks of several shapes are no items of a loop.
 
