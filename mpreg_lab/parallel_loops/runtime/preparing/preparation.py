@@ -476,7 +476,7 @@ class Prepared:
 
         Args:
             has_run_work: Whether the work has run in this process too.
-            settings: Those that the work has had at this place. None: those of the preparation.
+            settings: The process settings to compare with. None: the settings at the time of the preparation.
         """
         variables = self.division.variables
         for name in self.context.scope.outdated():

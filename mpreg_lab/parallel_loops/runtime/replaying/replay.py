@@ -49,7 +49,7 @@ class Player:
         on_row: See `Logbook.note_replayed`. None: inner loops have no rows.
         sent: The variables that have arrived during the current iteration, in their order.
         has_seeds: Whether the work is known to seed a global generator.
-        settings: Those at the beginning of the `with` block that it is in. None: it is in none.
+        settings: The process settings at the start of the current `with` block. None: the replay is outside of one.
     """
 
     def __init__(
