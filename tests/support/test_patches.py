@@ -3,13 +3,18 @@
 from __future__ import annotations
 
 import importlib
+import os
+import shutil
 import subprocess
 import sys
+from contextlib import ExitStack
 from importlib.machinery import ModuleSpec
 from types import ModuleType
 
 import pytest
 
+from mpreg_lab.engine.tracking import watch
+from mpreg_lab.parallel_loops.worker import removals
 from mpreg_lab.support.patches import Patch, Patches
 
 pytestmark = pytest.mark.slow
@@ -39,7 +44,7 @@ def is_patchable(name, value):
 
 def changed():
     now = snapshot()
-    return {name for name in before if now.get(name) != before[name]}
+    return {name for name in before if now.get(name) != before[name]} - {"shutil._rmtree_safe_fd_step"}  # It remains.
 
 kept = []
 before, at_exit = snapshot(), [*threading._threading_atexits]
@@ -68,6 +73,41 @@ for _ in range(2):
 def test_importing_changes_nothing_and_the_last_cluster_restores_everything():
     done = subprocess.run([sys.executable, "-c", BEFORE_AND_AFTER], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("patches", [watch.patches, removals._patches], ids=["lstat", "rmdir"])
+@pytest.mark.parametrize("begins_patched", [False, True])
+def test_a_tree_is_removed_while_another_thread_applies_or_undoes_patches(
+    tmp_path, monkeypatch, patches, begins_patched
+):
+    for name in "abc":
+        (tmp_path / "tree" / name / "inner").mkdir(parents=True)
+    close, swaps = os.close, [patches.release if begins_patched else patches.hold]
+
+    def close_and_swap(descriptor):
+        close(descriptor)
+        if swaps:
+            swaps.pop()("test")
+
+    with ExitStack() as stack:
+        stack.callback(patches.release, "test")
+        if begins_patched:
+            patches.hold("test")
+        monkeypatch.setattr(os, "close", close_and_swap)
+        shutil.rmtree(tmp_path / "tree")
+
+    assert (swaps, list(tmp_path.iterdir())) == ([], [])
+
+
+def test_a_failed_assertion_of_a_handler_ends_the_removal_of_a_tree(tmp_path):
+    watch.patches.hold("test")
+    watch.patches.release("test")
+
+    def handler(*_):
+        raise AssertionError("of the handler")
+
+    with pytest.raises(AssertionError, match="of the handler"):
+        shutil.rmtree(tmp_path / "missing", onexc=handler)
 
 
 class Library:

@@ -11,7 +11,7 @@ import glob
 import os
 import re
 import sys
-from collections.abc import Callable, Hashable, Iterator
+from collections.abc import Callable, Hashable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
 from pathlib import PurePath
@@ -25,6 +25,7 @@ from mpreg_lab.libraries import catalog
 from mpreg_lab.protocol.file_states import Aspect
 from mpreg_lab.support.patches import Define, Patch
 from mpreg_lab.support.replacements import Replacement
+from mpreg_lab.support.tree_removal import tolerate_replacements
 from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
@@ -63,6 +64,7 @@ _CALLERS = (
 _REPLACING = (
     __name__,
     "mpreg_lab.support.replacements",
+    "mpreg_lab.support.tree_removal",
     f"{__package__}.network_errors",
     "mpreg_lab.parallel_loops.worker.removals",
     "mpreg_lab.parallel_loops.worker.native_calls",
@@ -639,8 +641,14 @@ def _in_thread_pool(original: Callable[..., Any]) -> Callable[..., Any]:
     return submit
 
 
+def _of_os(module: Any) -> Iterable[Patch]:
+    tolerate_replacements()
+    define = functions(stat=_on_status, lstat=_on_status, access=_on_access, readlink=_on_access, getcwd=_on_directory)
+    return define(module)
+
+
 PATCHES: dict[str, Define] = {
-    "os": functions(stat=_on_status, lstat=_on_status, access=_on_access, readlink=_on_access, getcwd=_on_directory),
+    "os": _of_os,
     "os.path": functions(**dict.fromkeys(paths.NATIVE_TESTS, _on_test), **{paths.NATIVE_ABSPATH: _on_absolute}),
     "socket": methods("socket", send=_on_send, sendall=_on_send, sendmsg=_on_send),
     "ssl": methods("SSLSocket", send=_on_send, write=_on_send),

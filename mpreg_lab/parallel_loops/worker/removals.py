@@ -35,6 +35,7 @@ from mpreg_lab.engine.tracking.observer import Observer, version_of
 from mpreg_lab.engine.tracking.watch import observing
 from mpreg_lab.support.patches import Patch, Patches
 from mpreg_lab.support.replacements import Replacement
+from mpreg_lab.support.tree_removal import tolerate_replacements
 
 from .claims import Claims, has_new_file, is_file_name, is_input, short
 from .journal import Use
@@ -351,6 +352,7 @@ def _refusing_signal(original: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _replace(module: Any) -> list[Patch]:
+    tolerate_replacements()
     return [Patch(module, name, functools.partial(_PuttingOff, module, name)) for name in _PATHS[module.__name__]]
 
 
