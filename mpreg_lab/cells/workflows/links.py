@@ -358,11 +358,18 @@ class Links:
         """Yield the variable of a result with each other variable that a link concerns."""
         for source in self._observed.sources(step, link.slot, link.in_argument):
             kind, name = source.holder
-            other = self._final.get(name) if kind == "step" else None if name in self._values else name
+            other = self._final.get(name) if kind == "step" else name if self._keeps_object(name) else None
             if other is not None and holder in self._final and other != self._final[holder]:
                 yield self._final[holder], other
             elif link.in_result is not None and link.in_result[-1:] == SOMEWHERE:
                 yield from self._linked_variables(holder)
+
+    def _keeps_object(self, name: str) -> bool:
+        """Whether a variable of the notebook stays that object. A block returns those that it might have changed."""
+        if name not in self._values:
+            return True
+        old = self._observed.variables.get(name)
+        return any(self._repaired(step) is old for step, final in self._final.items() if final == name)
 
     def _linked_variables(self, start: str) -> list[tuple[str, str]]:
         """Return the first variables that links connect with a result, if there are two. The others can be gone."""

@@ -525,11 +525,12 @@ class _Source:
         if not self._places:
             return []
         found = []
-        shared = set()
+        shared, pathless = set(), set()
         search = Search(result, self._places, with_cells=can_be_in_cells(self._places))
         for part, path in search:
             if id(part) in self._places:
-                shared.add(id(part))
+                # Without a path, a link would not say which of the variables has the object.
+                (pathless if has_variables and path is None else shared).add(id(part))
                 is_whole = part is result and not is_variable_name(self._slot)
                 is_tied = is_whole and is_entangled(result, self._value)
                 found.append(Link(self._slot, path, self._places[id(part)][1], is_entangled=is_tied))
@@ -542,8 +543,9 @@ class _Source:
                 whole, layout = around
                 found.append(Link(self._slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
         unknown = []
-        if with_views and (search.is_cut or id(UNSEARCHED) in self._places):  # Otherwise, the result is new.
-            unknown = unsearched_links(self._slot, self._value, result, shared, has_variables=has_variables)
+        is_cut = search.is_cut or id(UNSEARCHED) in self._places
+        if pathless or (with_views and is_cut):  # Without views, the result is new.
+            unknown = unsearched_links(self._slot, self._value, result, shared - pathless, has_variables=has_variables)
         if unknown and len(found) > MOST_LINKS:
             found = [link for link in found if len(link.in_result or ()) <= has_variables]
         return joined_links(found, has_variables=has_variables) + unknown

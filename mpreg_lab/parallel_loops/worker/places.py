@@ -20,6 +20,7 @@ from mpreg_lab.values.comparing.object_parts import (
     set_attribute,
 )
 from mpreg_lab.values.comparing.snapshots import LEAVES, plain_data
+from mpreg_lab.values.copies.class_rules import package_of
 from mpreg_lab.values.inspection.libraries import imported, is_library, module_of
 
 _MANY = 100
@@ -71,7 +72,8 @@ def _has_lasting_attributes(value: Any) -> bool:
     """Those of other objects of libraries can differ between copies."""
     kind = type(value)
     is_own = not is_library(module_of(kind))
-    if not (is_own or kind in _HOLDERS or is_model(value) or hasattr(kind, "named_parameters")):
+    is_holder = kind in _HOLDERS or (package_of(kind) == "networkx" and hasattr(kind, "adjacency"))
+    if not (is_own or is_holder or is_model(value) or hasattr(kind, "named_parameters")):
         return False  # Without asking for its dict: see `named_parts`.
     if type(getattr(value, "__dict__", None) if kind.__dictoffset__ else None) is not dict:
         return is_own and bool(named_parts(value))

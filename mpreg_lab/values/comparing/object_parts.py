@@ -87,6 +87,14 @@ def named_parts(value: Any) -> dict[str, Any]:
     return found if is_library(module_of(type(value))) else found | slots_of(value)
 
 
+def viewed_parts(value: Any) -> list[tuple[Step, Any]]:
+    """Return the slots of a library's view, such as the edges of a graph. No path can put another object there."""
+    kind = type(value)
+    if not kind.__name__.endswith("View") or not is_library(module_of(kind)) or is_of_process(kind):
+        return []
+    return [(("member", name), part) for name, part in slots_of(value).items() if type(part) not in LEAVES]
+
+
 def has_cells(value: Any) -> bool:
     """Whether a value is an array of objects."""
     return type(value).__name__ == "ndarray" and value.dtype.kind == "O"

@@ -31,6 +31,7 @@ from .object_parts import (
     named_parts,
     parts_of,
     values_in_view,
+    viewed_parts,
 )
 from .snapshots import CONTAINERS, LEAVES, LONG, addresses_of
 from .walk import walk
@@ -295,7 +296,7 @@ def _searched_parts(value: Any, *, with_cells: bool, most: int | None) -> list[t
         return _changing_cells(value, most)
     if kind in LEAVES or issubclass(kind, _NOT_DATA) or (rules := rules_of(kind)).is_container or rules.is_constant:
         return []
-    return parts_of(value, with_attributes=not is_drawing(kind))
+    return parts_of(value, with_attributes=not is_drawing(kind)) + viewed_parts(value)
 
 
 def can_be_reported(step: Step) -> bool:

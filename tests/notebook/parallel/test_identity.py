@@ -263,3 +263,28 @@ def test_a_line_that_changes_the_copy_of_an_object_of_a_module_is_repeated(noteb
 
     assert "line 3 must run once more" in seen.printed
     assert answer == 1
+
+
+PARTS_OF_GRAPHS = ("graph.nodes[n]", "graph[n]", "graph.edges(data=True)", "graph.degree", "graph.subgraph([n, 3])")
+GRAPH_CELLS = {
+    "loop": (PARALLEL, "found = [pick(G, n) for n in range(3)]"),
+    "items": (PARALLEL, "found = [pick(each, 1) for each in [G, G]]"),
+    "steps": (WORKFLOW, "first = pick(G, 0)\nsecond = pick(G, 1)\nfound = [first, second]"),
+    "changing line": (WORKFLOW, "H = G.copy()\nfirst = pick(H, 0)\nH.add_edge(0, 3)\nfound = [first]"),
+}
+
+
+@pytest.mark.parametrize("case", GRAPH_CELLS)
+def test_a_part_or_a_view_of_a_graph_shows_its_later_changes(notebook, case):
+    pytest.importorskip("networkx")
+    magic, cell = GRAPH_CELLS[case]
+    changes = "G.add_edges_from([(0, 3), (1, 3)]), nx.set_node_attributes(G, 7, 'size')"
+    question = f"({changes}, [repr(list(part.edges) if isinstance(part, nx.Graph) else part) for part in found])"
+    for part in PARTS_OF_GRAPHS:
+        setup = f"import networkx as nx\nG = nx.path_graph(4)\ndef pick(graph, n):\n    slow(0)\n    return {part}"
+        _, wanted = after(notebook, "# plain", setup, cell, question)
+
+        seen, answer = after(notebook, magic, setup, cell, question)
+
+        assert answer == wanted, part
+        assert magic != PARALLEL or part.startswith("graph.subgraph") or seen.here == 0, part
