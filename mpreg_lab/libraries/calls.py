@@ -235,7 +235,7 @@ def draw_of(call: CallShape, *, takes_seed: bool = False, receives_random: bool 
     if conventions.seeds(name):
         seeds = Certainty.CERTAIN if origin else Certainty.POSSIBLE
     generator = catalog.generator_of(origin)
-    if _has_seed(call) or catalog.changes_rate(origin):
+    if _has_seed(call) or catalog.changes_rate(origin) or catalog.gives_new_value(origin):
         certainty = Certainty.NO
     elif generator and (conventions.draws(name) or (catalog.only_draws(origin) and catalog.of_generator(origin))):
         certainty = Certainty.CERTAIN

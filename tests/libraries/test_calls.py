@@ -8,7 +8,9 @@ from mpreg_lab.libraries import calls, catalog
 from mpreg_lab.libraries.calls import CallShape, Certainty
 from mpreg_lab.support.global_generators import GLOBAL_GENERATORS
 
-MODULES = {"np": "numpy", "sklearn": "sklearn", "torch": "torch", "random": "random", "shutil": "shutil"}
+MODULES = {"np": "numpy", "sklearn": "sklearn", "torch": "torch"} | {
+    name: name for name in ("random", "shutil", "os", "secrets")
+}
 
 
 def shape(line: str) -> CallShape:
@@ -93,6 +95,8 @@ def test_a_call_draws_from_a_global_generator_unless_it_has_a_seed():
         "y = torch.matmul(a, b)": ("UNLIKELY", "torch"),
         "y = df.sample(1, random_state=0)": ("NO", ""),
         "y = np.random.default_rng()": ("NO", "numpy.random"),
+        "y = os.urandom(8)": ("NO", ""),
+        "y = secrets.choice(a)": ("NO", ""),
     }
     draws = {line: calls.draw_of(shape(line)) for line in expected}
 

@@ -221,7 +221,7 @@ def _first_difference(notebook: Notebook, cells: list[dict[str, Any]], expected:
     for number, (cell, right) in enumerate(zip(cells, expected, strict=True), 1):
         got = notebook.run(cell["source"])
         if found := difference(cell, right, got):
-            return f"cell {number}: {found}"
+            return "\n".join([f"cell {number}: {found}", *got.warned[:3]])
         if got.error is not None and number == 1:
             break  # The step was refused when it was registered.
     return ""
