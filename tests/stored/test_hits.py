@@ -33,6 +33,8 @@ def without_stamps(results):
 def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
     # The step that lists the items of a result gave wrong ones for a generator that reuses its object.
     doubtful = [] if release == "2.0.0" else ["step for size in sizes if size"]
+    if (release, way) == ("66c23634", "processes"):
+        doubtful.append("joblib of with_helpers")  # Its entries name an untracked input: what `memoized` has kept.
     assert_hits("cached_work.py", release, way, tmp_path, doubtful=doubtful)
 
 
