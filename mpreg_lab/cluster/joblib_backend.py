@@ -191,13 +191,13 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             began_s = runtime.thread_time()
             for task in func.items:
                 self._cluster._client.submitter.check_sets(*task)
-            calls.generators.note_items((function, *args, *named.values()) for function, args, named in func.items)
             if func.items and not self._cluster._client.submitter.aio._share_values:
                 check_lookups(func.items[0][0], ((*args, *named.values()) for _, args, named in func.items))
             tasks.items = self._add_items(func.items, large)
             if tasks.items is None:
                 self._add_calls(func.items, large, tasks.calls)
             else:
+                calls.generators.note_items((function, *args, *named.values()) for function, args, named in func.items)
                 self._allow_for(runtime.thread_time() - began_s)
         except Exception as error:  # noqa: BLE001  # joblib would lose it on the thread of a callback, and never return
             tasks.cancel()
@@ -288,11 +288,8 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
             self._prepare(function)
         packed = {key: self._cluster._registry.packed_once(function) for key, function in functions.items()}
         options = self._options(tasks)
-        # The function travels in the arguments, so each call has a copy of its generators.
-        passed = self._calls.generators
-        generators = {key: passed.generators_of(each) if self._remote else [] for key, each in functions.items()}
         for task in tasks:
-            passed.note(generators[_identity(task[0])])
+            self._calls.generators.note((task[0], *task[1], *task[2].values()))
             own: list[_Large] = []
             batch = self._batch((packed[_identity(task[0])], task[1], task[2]), own)
             large += own
@@ -681,6 +678,8 @@ class _Batch(_Shared):
 
     nesting_level = 1
     """The value for batches in stores that do not have their own."""
+    is_whole_call = True
+    """See `engine.calling.copied_generators`."""
 
     def __init__(self, tasks: list[Task], nesting_level: int) -> None:
         super().__init__(tasks)

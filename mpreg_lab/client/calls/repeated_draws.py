@@ -11,11 +11,9 @@ from collections.abc import Iterable
 from itertools import islice
 from typing import Any
 
-from mpreg_lab.client.runs.code_versions import parts_without_data
 from mpreg_lab.errors import RunError
-from mpreg_lab.values.comparing.fingerprint import with_objects
 from mpreg_lab.values.copies.copying import IMMUTABLE
-from mpreg_lab.values.copies.differences import OF_ARGUMENTS, OWN_GENERATOR, name_of_state
+from mpreg_lab.values.copies.differences import OF_ARGUMENTS, OWN_GENERATOR, UNLESS_DISTINCT, name_of_state
 from mpreg_lab.values.copies.reducers import is_generator_class
 from mpreg_lab.workflow.steps.findings import Findings
 from mpreg_lab.workflow.steps.output_codec import find, may_have
@@ -32,14 +30,12 @@ class PassedGenerators:
 
     Attributes:
         repeated: The states in which one generator was passed to several calls.
-        is_incomplete: Whether a function could not be searched, so that any generator may be repeated.
     """
 
     def __init__(self) -> None:
         self._passed: dict[str, list[Any]] = {}
         self._left = _SEARCHED_CALLS
         self.repeated: set[str] = set()
-        self.is_incomplete = False
 
     def note(self, arguments: Iterable[Any], *, forgets_equal: bool = False) -> bool:
         """Note the arguments of one call, and return whether they have a generator.
@@ -50,8 +46,7 @@ class PassedGenerators:
         found = [each for each in objects_near(arguments) if is_generator_class(type(each))]
         by_state: dict[str, list[Any]] = {}
         for each in found:
-            part = getattr(each, "bit_generator", each)  # A node sees the part of NumPy's generator that has the state.
-            by_state.setdefault(name_of_state(part), []).append(part)
+            by_state.setdefault(name_of_state(each), []).append(getattr(each, "bit_generator", each))
         for state, generators in by_state.items():
             if len(self._passed) > _MOST_KNOWN:
                 self._passed.clear()
@@ -67,13 +62,10 @@ class PassedGenerators:
             equal += generators
         return bool(found)
 
-    def generators_of(self, function: Any) -> list[Any]:
-        """Return the generators in the variables of a function and of its helpers."""
-        try:
-            return with_objects([part.value for part in parts_without_data(function).found], is_generator_class)[1]
-        except Exception:  # noqa: BLE001  # It reads objects of the user. Any repeated draw then raises.
-            self.is_incomplete = True
-            return []
+    def is_one_generator(self, name: str) -> bool:
+        """Whether the calls that have drawn from a generator with one state have had copies of the same one."""
+        state = name.removesuffix(UNLESS_DISTINCT)
+        return state in self.repeated or (state != name and state not in self._passed)
 
     def note_items(self, calls: Iterable[Iterable[Any]]) -> None:
         """Note further calls of a loop."""
@@ -99,7 +91,7 @@ class Draws:
             is_argument = name.startswith(OF_ARGUMENTS)
             if name in self._drawn and not is_argument:
                 return _error(f"in {name.splitlines()[0]}", "")
-            if name in self._drawn and (name in self._passed.repeated or self._passed.is_incomplete):
+            if name in self._drawn and self._passed.is_one_generator(name):
                 return _error("in their arguments", ". Or pass each call its own: rng.spawn(n)")
             if not is_argument or len(self._drawn) < _MOST_KNOWN:
                 self._drawn.add(name)

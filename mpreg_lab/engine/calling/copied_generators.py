@@ -14,7 +14,7 @@ import sys
 import weakref
 import zlib
 from contextlib import suppress
-from types import FunctionType, MethodType
+from types import CellType, FunctionType, MethodType
 from typing import Any, NamedTuple
 
 from mpreg_lab.engine.output import current_output
@@ -24,8 +24,11 @@ from mpreg_lab.values.comparing.fingerprint import Fingerprint, with_generators
 from mpreg_lab.values.comparing.parts import Part, Parts
 from mpreg_lab.values.copies import differences, reducers
 from mpreg_lab.values.copies.differences import (
+    UNLESS_DISTINCT,
     generator_state,
     generators_in_arguments,
+    name_in_variable,
+    name_of_state,
     warn_of_draws,
     warn_of_repeats,
 )
@@ -48,11 +51,15 @@ class _Found(NamedTuple):
 
     Attributes:
         is_global: Whether it is itself a variable of the notebook, which warns of these when it sends a function.
+        position: Its number among the generators in that variable.
+        is_free: Whether the variable is one of a closure.
     """
 
     name: str
     generator: Any
     is_global: bool
+    position: int = 0
+    is_free: bool = False
 
 
 def _note_draw(name: str) -> None:
@@ -102,6 +109,8 @@ class _Draws(Watch):
         self._function = function
         self._states = states
         self._of_this_call = of_this_call
+        self._is_task = _is_task(function)
+        self._names = [name_of_state(found.generator) for found, _ in states] if self._is_task else []
 
     def after_each(self, result: Any) -> None:
         step = current_step()
@@ -109,14 +118,19 @@ class _Draws(Watch):
             if (now := generator_state(found.generator)) == before:
                 continue
             self._states[position] = found, now
+            is_own = id(found.generator) in self._of_this_call
             if found.name in self._announced:
                 _note_draw(repr(found.name))
-            elif id(found.generator) not in self._of_this_call:
-                warn_of_draws(self._function, step.run, found.name)
+            elif self._is_task and found.name == _ITSELF:
+                _note_draw(self._names[position] + UNLESS_DISTINCT)
+            elif self._is_task and (is_own or found.is_free):
+                _note_draw(f"{name_in_variable(found.name, found.position)}\n{zlib.crc32(before)}")
+            elif not is_own:
+                warn_of_draws(self._function, step.run, found.name, found.position)
             # A single call may use up its own copy.
             elif not _holds_item(self._function):
                 if found.name != _ITSELF:  # What a partial binds can be made anew for each call.
-                    _note_draw(f"{found.name!r}\n{zlib.crc32(before)}")
+                    _note_draw(f"{name_in_variable(found.name, found.position)}\n{zlib.crc32(before)}")
                 if _LATER_ITEM.fullmatch(step.step):
                     warn_of_repeats(self._function, step.run)
 
@@ -132,8 +146,13 @@ def _needs_no_search(known: Known, function: Any, run: RunId) -> bool:
     )
 
 
+def _is_task(function: Any) -> bool:
+    """Whether a function contains the arguments of its only call, as a task of joblib that travels alone does."""
+    return any(vars(type(layer)).get("is_whole_call", False) for layer in layers_of(function))
+
+
 def _holds_item(function: Any) -> bool:
-    """Whether a function is an object of this package, such as a task of joblib. Its generators can differ."""
+    """Whether a function is an object of this package, which has an item. Its generators can differ."""
     return any(module_of(type(layer)).startswith("mpreg_lab.") for layer in layers_of(function))
 
 
@@ -148,9 +167,15 @@ def _generators_of(function: Any) -> list[_Found]:
     # The notebook does not look for generators in the functions that the object of a method holds.
     is_plain = not any(type(layer) is MethodType for layer in layers_of(function))
     found = [
-        _Found(part.name, generator, is_plain and generator is part.value and _is_of_notebook(part))
+        _Found(
+            part.name,
+            generator,
+            is_global=is_plain and generator is part.value and _is_of_notebook(part),
+            position=position,
+            is_free=type(part.owner) is CellType,
+        )
         for part in parts.found
-        for generator in generators.get(id(part.value), ())
+        for position, generator in enumerate(generators.get(id(part.value), ()))
         if not _is_seeded(part, parts)
     ]
     found += [_Found(part.name, part.value, False) for part in parts.found if _spawns_seeds(part, parts)]

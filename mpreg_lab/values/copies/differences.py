@@ -33,6 +33,9 @@ OWN_GENERATOR = (
 OF_ARGUMENTS = "state "
 """Begins the name of a generator in the arguments."""
 
+UNLESS_DISTINCT = "?"
+"""Ends such a name if it counts as one generator, unless the caller has seen several with that state."""
+
 note_draw: Callable[[str], None] = lambda _: None  # noqa: E731  # `engine.calling.copied_generators` replaces it.
 """Adds the name of a generator to the findings of the current step. Its caller raises if another step has it too."""
 
@@ -158,9 +161,14 @@ def warn_of_repeats(function: Any, run: str) -> None:
         )
 
 
-def warn_of_draws(function: Any, run: str, variable: str) -> None:
+def name_in_variable(variable: str, position: int) -> str:
+    """Return what `note_draw` receives for one of the generators in a variable. Messages show the first line."""
+    return f"{variable!r}\n{position}" if position else repr(variable)
+
+
+def warn_of_draws(function: Any, run: str, variable: str, position: int = 0) -> None:
     """Like `warn_of_repeats`, for a generator that the steps of a node share."""
-    note_draw(repr(variable))
+    note_draw(name_in_variable(variable, position))
     if _is_first(run, ("random", identity_of(function))):
         _first(run, "random", True)
         _warn_of_random(
@@ -285,7 +293,8 @@ def generator_state(generator: Any) -> bytes:
 
 def name_of_state(generator: Any) -> str:
     """Return what `note_draw` receives if a step draws from its copy of an argument."""
-    return _name_of_state(generator_state(generator))
+    part = getattr(generator, "bit_generator", generator)  # A node restores the part of NumPy's that has the state.
+    return _name_of_state(generator_state(part))
 
 
 def _name_of_state(state: bytes) -> str:

@@ -1,6 +1,7 @@
 """Calls that would disturb each other, or whose copies would give a wrong value, raise or run in order."""
 
 import copy
+import functools
 import random
 import sqlite3
 from contextlib import closing
@@ -22,10 +23,21 @@ import numpy as np
 rng = np.random.default_rng(0)
 def draw(_): return rng.random()
 class Model:
-    def __init__(self): self.rng = random.Random(0)
+    def __init__(self, seed=0): self.rng = random.Random(seed)
+    def run(self): return self.rng.random()
 model = Model()
 def draw_of_model(*_): return model.rng.random()
 def draw_from(generator): return generator.random()
+def draw_beside(values, generator): return values[0] + generator.random()
+def draw_from_last(values): return values[-1].random()
+def drawing(generator): return lambda: generator.random()
+def with_fallback(generator): return (generator or rng).random()
+legacy = np.random.RandomState(0)
+def reseeding(number):
+    legacy.seed(number)
+    return legacy.rand()
+rngs = np.random.default_rng(1).spawn(4)
+def draw_own(key): return rngs[key].random()
 def draw_in(item): return item["rng"].random()
 
 class Team: ...
@@ -129,15 +141,57 @@ def test_draws_from_copies_of_an_argument_raise(loop, names, kind):
         loop(names["draw_in"], [{"rng": names["rng"]}, {"rng": names["rng"]}])
 
 
-@pytest.mark.parametrize("is_searchable", [True, False])
-def test_draws_raise_if_joblib_sends_each_task_alone(cluster, names, monkeypatch, is_searchable):
-    if not is_searchable:
-        monkeypatch.setattr("mpreg_lab.client.calls.repeated_draws.parts_without_data", lambda _: 1 / 0)
-    task = joblib.delayed(names["draw_of_model"])
-    tasks = [task(0), task()]  # Tasks of several shapes are no items of a loop.
+def single_tasks(cluster, names, tasks):
+    """Tasks of another function than the first are no items of a loop, and travel alone."""
+    names |= {"delayed": joblib.delayed, "partial": functools.partial}
+    with joblib.parallel_config("mpreg", cluster=cluster) if cluster else joblib.parallel_config("sequential"):
+        return joblib.Parallel(n_jobs=2, batch_size=10, pre_dispatch="all")(eval(f"[delayed(abs)(0), *{tasks}]", names))
 
-    with joblib.parallel_config("mpreg", cluster=cluster), pytest.raises(RunError, match="same random numbers"):
-        joblib.Parallel(n_jobs=2, batch_size=10, pre_dispatch="all")(tasks * 10)
+
+@pytest.mark.parametrize(
+    "tasks",
+    [
+        "[delayed(draw_of_model)(0), delayed(draw_of_model)()] * 10",
+        "[delayed(draw_from)(rng) for _ in range(4)]",
+        "[delayed(draw_beside)(np.ones(300_000) * n, rng) for n in range(4)]",
+        "[delayed(model.run)() for _ in range(4)]",
+        "[delayed(partial(draw_from, rng))() for _ in range(4)]",
+        "[delayed(drawing(rng))() for _ in range(4)]",
+        "[delayed(draw_from_last)([*range(200), rng]) for _ in range(4)]",
+    ],
+)
+def test_draws_raise_if_joblib_sends_each_task_alone(cluster, names, tasks):
+    with pytest.raises(RunError, match="same random numbers"):
+        single_tasks(cluster, names, tasks)
+
+
+@pytest.mark.parametrize(
+    "tasks",
+    [
+        "[delayed(draw_from)(each) for each in np.random.default_rng(0).spawn(4)]",
+        "[delayed(draw_beside)(np.ones(300_000) * n, np.random.default_rng(n)) for n in range(4)]",
+        "[delayed(Model(n).run)() for n in range(4)]",
+        "[delayed(Model(7).run)() for _ in range(4)]",
+        "[delayed(partial(draw_from, np.random.default_rng(n)))() for n in range(4)]",
+        "[delayed(drawing(np.random.default_rng(n)))() for n in range(4)]",
+        "[delayed(reseeding)(n) for n in range(4)]",
+        "[delayed(with_fallback)(np.random.default_rng(0)) for _ in range(4)]",
+        "[delayed(draw_own)(n) for n in range(4)]",
+    ],
+)
+def test_single_tasks_of_joblib_may_draw_from_their_own_generators(cluster, names, tasks):
+    found = single_tasks(cluster, names, tasks)
+
+    assert found == single_tasks(None, names, tasks)
+
+
+@pytest.mark.parametrize("keys", [[0, 1, 2, 3], [0, 1, 2, 3, 1]], ids=["own", "shared"])
+def test_each_call_may_have_its_own_generator_in_a_list(loop, names, keys):
+    if len(keys) == 4:
+        assert loop(names["draw_own"], keys) == [names["draw_own"](key) for key in keys]
+    else:
+        with pytest.raises(RunError, match=r"'rngs'.*same random numbers"):
+            loop(names["draw_own"], keys)
 
 
 def test_generators_with_one_seed_may_draw_equal_numbers(loop, names):
