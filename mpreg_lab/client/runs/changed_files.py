@@ -156,7 +156,7 @@ def may_change_files(function: Any) -> bool:
 def _may_change_files(code: CodeType) -> bool:
     found = mentions(code)
     opens = any(conventions.opens_file(name) or catalog.may_write(name) for name in found.names)
-    if opens and any(map(_WRITING_MODE.fullmatch, found.texts)):
+    if (opens or "mmap_mode" in found.texts) and any(map(_WRITING_MODE.fullmatch, found.texts)):
         return True
     return any(map(_changes_files, found.names)) or ("os" in found.names and not _OF_OS.isdisjoint(found.names))
 

@@ -30,6 +30,7 @@ from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
+from .memory_maps import may_fill_own_part
 from .observer import Observer
 from .states import working_directory
 
@@ -414,7 +415,7 @@ def _on_open(ledger: Observer, origin: Origin, file: Any, mode: object, flags: i
         ledger.touch(path, own=own)
     elif access and is_append and mode is None:
         ledger.log(path, own=own)
-    elif access and can_read and origin.frame is not None and origin.frame.f_code.co_qualname == "memmap.__new__":
+    elif access and can_read and may_fill_own_part(origin.frame):
         ledger.map(path, own=own)
     elif access:
         ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)

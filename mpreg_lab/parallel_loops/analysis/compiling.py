@@ -300,7 +300,8 @@ class _Replay:
             may_leave = line.node in self._overtaken and line.node in self._outermost
             if line.node in self._overtaken:
                 is_suspect = ast.Constant(self._overtaken[line.node])
-                statements.append(_at(line.node, _tell("check", is_suspect, ast.Constant(may_leave))))
+                number = ast.Constant(next(self._numbers))
+                statements.append(_at(line.node, _tell("check", number, is_suspect, ast.Constant(may_leave))))
             if (may_leave or _may_diverge(line)) and (rest := lines[position + 1 :]):
                 return [*statements, self._either(rest)]
         return statements
@@ -339,8 +340,11 @@ class _Replay:
             case ast.With():
                 # A context without a variable, such as `torch.no_grad()`, is a setting that holds here too.
                 items = [ast.withitem(_call("inside")), *(item for item in node.items if item.optional_vars is None)]
-                if any(each.node in self._overtaken for each in lines_in([line])):
-                    items.append(ast.withitem(_call("with_own_settings")))
+                if suspects := [
+                    self._overtaken[each.node] for each in lines_in([line]) if each.node in self._overtaken
+                ]:
+                    arguments = ast.Constant(next(self._numbers)), ast.Constant(any(suspects))
+                    items.append(ast.withitem(_call("with_own_settings", *arguments)))
                 return [_at(node, _tell("take")), _at(node, ast.With(items, blocks[0])), _at(node, _tell("take"))]
             case ast.Try():
                 return [_try(node, blocks)]

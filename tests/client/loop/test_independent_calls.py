@@ -81,6 +81,21 @@ def fill(number):
 def fill_and_update(number):
     fill(number)
     update(number)
+def fill_at_offset(number):
+    part = np.memmap(FOLDER + "/rows.npy", "f8", "r+", offset=128 + 8 * number, shape=1)
+    part[:] = number
+def fill_by_name(number):
+    rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
+    rows[number] += number + 0 * rows[0]
+def replace_map(number):
+    rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
+    rows[:] = rows + 1
+def add_to_map(number):
+    rows = np.lib.format.open_memmap(FOLDER + "/rows.npy", mode="r+")
+    rows += number
+def count_in_map(number):
+    rows = np.memmap(FOLDER + "/rows.npy", mode="r+")
+    rows[-1] += 1
 def mapped_scratch(number):
     np.memmap(FOLDER + "/scratch", mode="w+", shape=1)[0] = number
     return np.memmap(FOLDER + "/scratch", mode="r+")[0]
@@ -231,7 +246,9 @@ def test_a_returned_temporary_directory_raises(loop, names):
     assert loop(names["inside"], range(2)) == [[True]] * 2
 
 
-@pytest.mark.parametrize("function", ["scratch", "update", "fill_and_update", "mapped_scratch"])
+@pytest.mark.parametrize(
+    "function", ["scratch", "update", "fill_and_update", "mapped_scratch", "replace_map", "add_to_map", "count_in_map"]
+)
 def test_a_shared_file_raises(cluster, names, function, tmp_path):
     np.save(tmp_path / "rows.npy", np.zeros(6))
 
@@ -239,10 +256,11 @@ def test_a_shared_file_raises(cluster, names, function, tmp_path):
         list(cluster.map(names[function], range(6)))
 
 
-def test_calls_may_fill_one_memory_map(cluster, names, tmp_path):
+@pytest.mark.parametrize("function", ["fill", "fill_at_offset", "fill_by_name"])
+def test_calls_may_fill_one_memory_map(cluster, names, function, tmp_path):
     np.save(tmp_path / "rows.npy", np.zeros(6))
 
-    list(cluster.map(names["fill"], range(6)))
+    list(cluster.map(names[function], range(6)))
 
     assert np.load(tmp_path / "rows.npy").tolist() == [*range(6)]
 

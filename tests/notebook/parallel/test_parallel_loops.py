@@ -1,9 +1,11 @@
 """`%%mpreg_parallel` gives Python's result: in parallel if the iterations are independent, and otherwise in order."""
 
 import calendar
+from unittest import mock
 
 import pytest
 
+from mpreg_lab.engine.settings.process_marks import ProcessMarks
 from tests.oracle import loops
 
 MODELS = """
@@ -423,6 +425,23 @@ def test_the_context_of_a_loop_is_no_change_of_a_setting(notebook, context):
     seen = notebook.compare(NOTES, IN_CONTEXT.format(context))
 
     assert (seen.error, seen.here, seen.said) == (None, 0, "")
+
+
+def test_a_context_in_an_inner_loop_is_not_examined_in_each_round(notebook, monkeypatch):
+    marks = mock.Mock(wraps=ProcessMarks)
+    monkeypatch.setattr("mpreg_lab.parallel_loops.runtime.replaying.replay.ProcessMarks", marks)
+    cell = """
+        for i in range(3):
+            for n in range(200):
+                with np.errstate(all="ignore"):
+                    out.append(len(out))
+                    notes.append(slow(n))
+    """
+
+    seen = notebook.compare(NOTES, cell)
+
+    assert (seen.error, seen.here, seen.said) == (None, 0, "")
+    assert 0 < marks.call_count < 50
 
 
 def test_a_hidden_change_of_a_setting_inside_its_context_is_noticed(notebook):

@@ -11,6 +11,7 @@ from __future__ import annotations
 import builtins
 import re
 import sys
+from collections import Counter
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager
 from pkgutil import resolve_name
@@ -30,6 +31,8 @@ from mpreg_lab.workflow.steps.blocks import changed_generators, set_generators
 _WARNING = re.compile(r".+:\d+: \w*Warning: ")
 _VALUE, _ERROR, _NEEDED, _OTHERS = map(int, (Event.VALUE, Event.ERROR, Event.NEEDED, Event.OTHERS))
 _BEHIND = int(Event.BEHIND)
+_SAMPLED_PASSES = 16
+"""How often a statement that is no suspect can be checked. In an inner loop, each check takes longer than its work."""
 
 
 class Player:
@@ -56,7 +59,7 @@ class Player:
         self,
         replay: FunctionType,
         certain: Collection[str],
-        leaves_work: Callable[[bool, Callable[[], bool]], bool],
+        leaves_work: Callable[[bool, bool, Callable[[], bool]], bool],
         on_divergence: Callable[[int], object] = bool,
     ) -> None:
         self._on_divergence = on_divergence
@@ -75,6 +78,8 @@ class Player:
         self._warnings: set[str] = set()
         self.has_seeds = False
         self.settings: ProcessMarks | None = None
+        self._passes = Counter[int]()
+        self._is_sampling = True
         self.on_row: Callable[[Place, Collection[str], Sequence[str], bool], None] | None = None
         self.sent: list[str] = []
         self._states: dict[str, Any] = {}
@@ -168,15 +173,21 @@ class Player:
         if self.on_row is not None:
             self.on_row(place, () if self.has_diverged else unsent, self.sent, goes_on)
 
-    def check(self, is_suspect: bool, is_outermost: bool) -> None:
+    def check(self, number: int, is_suspect: bool, is_outermost: bool) -> None:
         """Leave the path of the work if the last statement has changed what the work below it has read.
 
         Args:
+            number: Identifies the statement.
             is_suspect: Whether the statement can reach the variables of the work.
             is_outermost: Whether the replay can run the rest of the iteration itself.
         """
-        if not self.has_diverged and self._leaves_work(is_suspect, self._has_all_values if is_outermost else bool):
+        can_leave = self._has_all_values if is_outermost else bool
+        if not self.has_diverged and self._leaves_work(is_suspect, self._is_sampled(number), can_leave):
             self._diverge()
+
+    def _is_sampled(self, number: int) -> bool:
+        self._passes[number] += 1
+        return self._is_sampling and self._passes[number] <= _SAMPLED_PASSES
 
     def _diverge(self) -> None:
         self.has_diverged = True
@@ -217,13 +228,16 @@ class Player:
                 raise
 
     @contextmanager
-    def with_own_settings(self) -> Iterator[None]:
-        """Note the settings that a context of the loop has made. The work has had these too."""
-        outer, self.settings = self.settings, ProcessMarks(generators=())
+    def with_own_settings(self, number: int, has_suspect: bool) -> Iterator[None]:
+        """Note the settings that a context of the loop has made, for the checks in it. The work has had these too."""
+        outer = self.settings, self._is_sampling
+        self._is_sampling = self._is_sampled(number)
+        if has_suspect or self._is_sampling:
+            self.settings = ProcessMarks(generators=())
         try:
             yield
         finally:
-            self.settings = outer
+            self.settings, self._is_sampling = outer
 
     def _apply(self, event: int, value: Any) -> None:
         if event in (_NEEDED, _OTHERS):

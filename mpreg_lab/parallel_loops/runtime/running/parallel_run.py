@@ -656,7 +656,7 @@ class ParallelRun:
             if (changed := changed or self._prepared.changed_here(has_run_work=True)) is not None:
                 self._act_on(Conflict(changed))
 
-    def _leaves_work(self, is_suspect: bool, can_leave: Callable[[], bool]) -> bool:
+    def _leaves_work(self, is_suspect: bool, is_sampled: bool, can_leave: Callable[[], bool]) -> bool:
         """Return whether the notebook must run the rest of the iteration itself. See `Player.check`."""
         prepared = self._prepared
         if self._doubt is not None or prepared.options.independent:
@@ -672,7 +672,7 @@ class ParallelRun:
             return False
         if reason is None and self._calls_in_order:
             reason = self._conflicts.seeded_for_work()
-        if reason is None and (is_suspect or not self._replayed) and not prepared.context.on_threads:
+        if reason is None and (is_suspect or (is_sampled and not self._replayed)) and not prepared.context.on_threads:
             reason = prepared.changed_here(has_run_work=False, settings=self._player.settings)
         if reason is None:
             return False
