@@ -106,7 +106,7 @@ def test_a_notebook_passes_whether_this_release_or_the_last_one_has_saved_it(tmp
         assert new in text
     # That cell has saved the NameError for a name which a workflow cell now assigns.
     assert re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE) == [("saved_by_1_5_0", "4")]
-    assert "13 passed" in ran.stdout, ran.stdout
+    assert "19 passed" in ran.stdout, ran.stdout
 
 
 LOAD = "%%mpreg_load --callers 1 --seconds 0.1 --warm-up 0"
@@ -175,7 +175,7 @@ def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     failed = re.findall(r"^FAILED \S*?(\w+)\.ipynb::Cell (\d+)", ran.stdout, re.MULTILINE)
     assert {(name, int(number)) for name, number in failed} == expected, ran.stdout
     assert ran.stdout.count("Cell outputs differ") >= len(expected)
-    assert f"{2 * len(edited.cells) - len(expected)} passed" in ran.stdout
+    assert f"{3 * len(edited.cells) - len(expected)} passed" in ran.stdout
 
 
 @pytest.mark.slow
