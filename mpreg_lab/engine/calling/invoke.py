@@ -138,6 +138,13 @@ def invoke(
     del arguments, args, kwargs, called, watches  # Otherwise, `copied_result` would copy a result that is an argument.
     if how.share or type(value) in IMMUTABLE:
         return value
+    held = [value]  # After `finally`, Python 3.14 would count a further reference for passing the variable itself.
+    del value
+    return _kept(held.pop(), how)
+
+
+def _kept(value: Any, how: Invocation) -> Any:
+    """Return a result that the function can no longer modify. The caller must have no reference to it."""
     is_held = has_other_holders(value)
     return (how.capture and how.capture(value, is_held)) or copied_result(value)
 
@@ -196,8 +203,9 @@ async def invoke_async(
     del arguments, args, kwargs, returned, watches  # as in `invoke`
     if how.share or type(value) in IMMUTABLE:
         return value
-    is_held = has_other_holders(value)
-    return (how.capture and how.capture(value, is_held)) or copied_result(value)
+    held = [value]  # as in `invoke`
+    del value
+    return _kept(held.pop(), how)
 
 
 def is_of_function(error: BaseException) -> bool:
