@@ -170,7 +170,8 @@ def _has_words(words: list[str], messages: list[str]) -> bool:
 
 def _first(error: BaseException) -> BaseException:
     """Return the error of the first step, if several have failed."""
-    if type(error).__name__ == "RunError":  # A workflow cell replaces the group, and shows its errors as text.
+    # A workflow cell replaces the group, and shows its errors as text.
+    if type(error).__name__ == "RunError" and error.run is not None:
         error = error.run.exception
     return error.exceptions[0] if isinstance(error, BaseExceptionGroup) else error
 

@@ -55,7 +55,7 @@ def choose_path(cell: WorkflowCell) -> ReadCell | CellText | CellDivision | None
     )
     has_processes = is_automatic or (isinstance(cluster, LocalCluster) and not has_only_threads(cluster))
     if not has_processes or _has_line_for_steps(cell, cluster):
-        return _with_stretches(cell, divides_loops=not (has_only_threads(cluster) or isinstance(cluster, Client)))
+        return _with_stretches(cell, divides_loops=cluster is None or _takes_loops(cluster))
     try:
         if is_automatic and not options.always:
             text = read_text(cell.shell, cell.text)
@@ -67,6 +67,13 @@ def choose_path(cell: WorkflowCell) -> ReadCell | CellText | CellDivision | None
         return read_text(cell.shell, cell.text)
     except SyntaxError:  # The translation names the line, and knows the mistakes that one makes with options.
         return read_quietly(cell)
+
+
+def _takes_loops(cluster: AnyCluster) -> bool:
+    """Whether a doubtful loop may be tried on a cluster. On threads, also those of Dask, its changes are not undone."""
+    if isinstance(cluster, Client) or has_only_threads(cluster):
+        return False
+    return cluster.submitter.pickles_arguments()
 
 
 def _with_stretches(cell: WorkflowCell, *, divides_loops: bool) -> ReadCell | CellDivision | None:

@@ -6,6 +6,7 @@ from IPython.core.interactiveshell import InteractiveShell
 from mpreg_lab.cluster.dask import DaskCluster
 from mpreg_lab.cluster.local import LocalCluster
 from mpreg_lab.notebook.clusters import Notebook
+from tests.notebook.parallel.comparing import open_notebook
 
 pytestmark = pytest.mark.dask
 
@@ -34,3 +35,22 @@ def test_the_same_cell_runs_locally_and_on_dask():
             results.append((run.results, run.record.steps["n"].node, repr(run)))
     shell.run_line_magic("unload_ext", "mpreg_lab")
     assert results[0] == results[1] == ({"total": 10}, "a", "Run(2 steps: 2 done)")
+
+
+def test_items_that_change_their_table_are_one_step_on_threads_of_dask(tmp_path, monkeypatch):
+    monkeypatch.syspath_prepend(tmp_path)
+    (tmp_path / "cells").mkdir()
+    (tmp_path / "table_edits.py").write_text("def add(table, n): table.iloc[0, 0] += n")
+    setup = """
+        import table_edits
+        table = pd.DataFrame({"a": [0]})
+        def total(n, table):
+            table_edits.add(table, n)
+            return int(table.a.sum())
+    """
+    with open_notebook(tmp_path / "cells") as notebook, DaskCluster(2):
+        notebook.begin(setup)
+
+        seen = notebook.run("%%mpreg_workflow\ntotals = [total(n, table) for n in (1, 2, 3)]")
+
+        assert (seen.error, notebook.shell.user_ns.get("totals")) == (None, [1, 3, 6])
