@@ -305,7 +305,8 @@ class StepWatch(Watch):
                 sources = [_Source(*argument) for argument in searched.items()] + ([] if is_new else self._sources)
                 has_variables = self._ownership.has_variables and type(result) is dict
                 for source in sources:
-                    links += source.links(result, with_views=not is_new, has_variables=has_variables)
+                    is_changed = f"<{source.slot}>" in names
+                    links += source.links(result, is_new=is_new, has_variables=has_variables, is_changed=is_changed)
                 unchanged = [slot for slot in arguments if f"<{slot}>" not in names]
                 links += [Link(slot, (), None) for slot in unchanged if _share_figure(result, arguments[slot])]
         if links:
@@ -513,15 +514,19 @@ class _Source:
     """An argument or a variable, in which the parts of results are looked up."""
 
     def __init__(self, slot: Slot, value: Any) -> None:
-        self._slot, self._value = slot, value
+        self.slot, self._value = slot, value
         self._places = _places_in(value)
 
     @cached_property
     def _memory(self) -> Memory:
         return Memory(part for part, _ in self._places.values())
 
-    def links(self, result: Any, *, with_views: bool, has_variables: bool) -> list[Link]:
-        """Return the objects and the memory that a result shares with it."""
+    def links(self, result: Any, *, is_new: bool, has_variables: bool, is_changed: bool) -> list[Link]:
+        """Return the objects and the memory that a result shares with it.
+
+        Args:
+            is_changed: Whether the step has changed it. A block then returns it, with all that it shares.
+        """
         if not self._places:
             return []
         found = []
@@ -530,22 +535,22 @@ class _Source:
         for part, path in search:
             if id(part) in self._places:
                 # Without a path, a link would not say which of the variables has the object.
-                (pathless if has_variables and path is None else shared).add(id(part))
-                is_whole = part is result and not is_variable_name(self._slot)
+                (pathless if has_variables and path is None and not is_changed else shared).add(id(part))
+                is_whole = part is result and not is_variable_name(self.slot)
                 is_tied = is_whole and is_entangled(result, self._value)
-                found.append(Link(self._slot, path, self._places[id(part)][1], is_entangled=is_tied))
+                found.append(Link(self.slot, path, self._places[id(part)][1], is_entangled=is_tied))
             elif (
-                with_views
+                not is_new
                 and may_share_memory(part)
                 and self._memory
                 and (around := self._memory.around(part)) is not None
             ):
                 whole, layout = around
-                found.append(Link(self._slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
+                found.append(Link(self.slot, path, self._places[id(whole)][1], is_view=True, layout=layout))
         unknown = []
         is_cut = search.is_cut or id(UNSEARCHED) in self._places
-        if pathless or (with_views and is_cut):  # Without views, the result is new.
-            unknown = unsearched_links(self._slot, self._value, result, shared - pathless, has_variables=has_variables)
+        if pathless or (is_cut and not is_new):
+            unknown = unsearched_links(self.slot, self._value, result, shared - pathless, has_variables=has_variables)
         if unknown and len(found) > MOST_LINKS:
             found = [link for link in found if len(link.in_result or ()) <= has_variables]
         return joined_links(found, has_variables=has_variables) + unknown
