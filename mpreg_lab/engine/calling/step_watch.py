@@ -530,7 +530,8 @@ class _Source:
         if not self._places:
             return []
         found = []
-        shared, pathless = set(), set()
+        shared: set[int] = set()
+        pathless: set[int] = set()
         search = Search(result, self._places, with_cells=can_be_in_cells(self._places))
         for part, path in search:
             if id(part) in self._places:

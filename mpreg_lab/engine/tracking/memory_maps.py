@@ -43,6 +43,6 @@ def _writes_fixed_part(code: CodeType, call_offset: int) -> bool:
 _IN_PLACE = frozenset(
     each.argval
     for operator in ("+", "-", "*", "/", "|", "&")
-    for each in dis.get_instructions(f"a {operator}= b")
+    for each in dis.get_instructions(compile(f"a {operator}= b", "<operator>", "exec"))
     if each.opname == "BINARY_OP"
 )
