@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from typing import Any
 
 from mpreg_lab.values.copies.class_rules import Rules
@@ -26,7 +27,8 @@ def _lasting(matrix: Any) -> tuple[Any, ...]:
 
 
 def _sorted_entries(matrix: Any) -> tuple[Any, ...]:
-    if not matrix.has_canonical_format:
+    # A matrix keeps the answer, which would change its cache key, and be wrong after a change of its indices.
+    if not copy.copy(matrix).has_canonical_format:
         matrix = matrix.copy()
         matrix.sum_duplicates()
     if matrix.format != "coo":

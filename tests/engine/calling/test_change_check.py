@@ -211,3 +211,15 @@ def test_a_strict_check_notices_an_attribute_that_is_set_on_one_of_some_tables(c
     tables[count // 2].weight = 10
 
     assert check.changes() == [Change("tables", "value")]
+
+
+def test_a_check_leaves_no_outdated_order_in_a_sparse_matrix():
+    from scipy import sparse
+
+    matrix = sparse.csr_array(([1, 2], [0, 1], [0, 2]))
+    attributes = set(vars(matrix))
+    ChangeCheck({"x": matrix})
+
+    assert set(vars(matrix)) == attributes
+    matrix.indices[:] = 1
+    assert matrix.max() == 3
