@@ -85,6 +85,7 @@ class Bottleneck(Enum):
     PROCESSORS = auto()
     ITERATIONS = auto()  # Their overhead.
     VARIABLES = auto()  # Sending and checking them.
+    IMPORTS = auto()  # Those of the nodes.
 
 
 @dataclass(frozen=True)
@@ -104,6 +105,9 @@ class RemainingCosts:
         check_s: Checking them after one batch.
         spare_s: What is left of the cell's budget.
         is_prepared: Whether a cluster could start without imports.
+        import_s: What each node needs to import a framework such as PyTorch, unless that has begun.
+        used: The processors that the work uses in the notebook, which these imports compete for.
+        earlier_s: How long earlier executions of the loop have run in the notebook.
     """
 
     left: int
@@ -118,6 +122,9 @@ class RemainingCosts:
     check_s: float = 0.0
     spare_s: float = BLIND_BUDGET_S
     is_prepared: bool = False
+    import_s: float = 0.0
+    used: float = 1.0
+    earlier_s: float = 0.0
 
     @property
     def in_order_s(self) -> float:
@@ -147,7 +154,18 @@ def decide(costs: RemainingCosts, nodes: NodeState) -> Decision:
         return Decision.SEND
     if nodes is NodeState.ABSENT and not _is_worth_start(costs):
         return Decision.STAY
-    return Decision.START
+    return Decision.START if _is_worth_imports(costs) else Decision.STAY
+
+
+def _is_worth_imports(costs: RemainingCosts) -> bool:
+    """Whether the loop gains more after the imports than it loses during them."""
+    lost_s = costs.import_s * (costs.slots + costs.used - costs.processors) / costs.processors
+    if lost_s <= _INVESTMENT * costs.import_s:
+        return True
+    # A loop that has been executed before is likely to be executed as often again.
+    afterwards_s = costs.in_order_s + costs.earlier_s - costs.import_s
+    # Threads of a library wait for each other, so they lose more than their share of the processors.
+    return afterwards_s * (1 - costs.parallel_s / costs.in_order_s) >= _MARGIN * lost_s
 
 
 def _is_worth_start(costs: RemainingCosts) -> bool:
@@ -199,7 +217,9 @@ def bottleneck(costs: RemainingCosts) -> Bottleneck | None:
         return Bottleneck.PROCESSORS if has_one and _gains(replace(ideal, slots=2, processors=2)) else None
     if not _gains(replace(ideal, notebook_s=costs.notebook_s, node_s=costs.node_s)):
         return Bottleneck.ITERATIONS
-    return Bottleneck.VARIABLES if decide(costs, NodeState.READY) is Decision.STAY else None
+    if decide(costs, NodeState.READY) is Decision.STAY:
+        return Bottleneck.VARIABLES
+    return None if _is_worth_imports(costs) else Bottleneck.IMPORTS
 
 
 def spare_s(*, cell_s: float, own_s: float, gained_s: float) -> float:

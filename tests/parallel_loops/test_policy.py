@@ -103,6 +103,29 @@ def test_a_loop_returns_if_its_iterations_cost_the_notebook_more_than_their_work
     assert policy.should_return(RemainingCosts(left, 64, 64, 0.001, notebook_s=notebook_s)) is returns
 
 
+@pytest.mark.parametrize(
+    ("changes", "decision"),
+    [
+        ({}, Decision.STAY),
+        ({"used": 1.0}, Decision.STAY),
+        ({"used": 1.0, "left": 70}, Decision.START),
+        ({"left": 70}, Decision.STAY),
+        ({"left": 200}, Decision.START),
+        ({"earlier_s": 60.0}, Decision.START),
+        ({"used": 0.05, "busy": 0.05}, Decision.START),
+        ({"processors": 8}, Decision.START),
+        ({"import_s": 0.0}, Decision.START),
+    ],
+    ids=str,
+)
+@pytest.mark.parametrize("nodes", [NodeState.ABSENT, NodeState.STARTING])
+def test_nodes_import_a_framework_only_if_the_loop_gains_more_than_that_slows_it_down(changes, nodes, decision):
+    costs = replace(RemainingCosts(25, 2, 2, work_s=0.4, import_s=8.0, used=2.0), **changes)
+
+    assert policy.decide(costs, nodes) is decision
+    assert policy.bottleneck(costs) is (Bottleneck.IMPORTS if decision is Decision.STAY else None)
+
+
 def test_the_bottleneck_is_the_cost_without_which_the_loop_would_gain():
     costs = RemainingCosts(100, 2, 2, 0.1)
 

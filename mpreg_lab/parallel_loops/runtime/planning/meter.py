@@ -145,6 +145,7 @@ class Meter:
     Attributes:
         work_s: The work of one iteration, lately. None: it is not known.
         busy: See `RemainingCosts`.
+        used: See `RemainingCosts`. The same holds for `earlier_s`.
         only_computes: Whether the notebook has seen that the work waits for nothing.
         notebook_s: See `RemainingCosts`. None: no batch has shown it yet. The same holds for `node_s`.
         item_pass_s: The time of one pass over an item, and `variables_pass_s` that over the variables of the work.
@@ -156,6 +157,8 @@ class Meter:
 
     work_s: float | None = None
     busy: float = 1.0
+    used: float = 1.0
+    earlier_s: float = 0.0
     only_computes: bool = False
     notebook_s: float | None = None
     node_s: float | None = None
@@ -181,9 +184,10 @@ class Meter:
         self.item_pass_s = last.item_pass_s
         self.underestimate = last.underestimate
         self.entries = last.entries
+        self.earlier_s = last.earlier_s + last.in_notebook_s
         if self.work_s is None:
             self.work_s = last.work_s
-            self.busy = last.busy
+            self.busy, self.used = last.busy, last.used
             self.only_computes = last.only_computes
 
     def add_inner(self, inner: Meter, items: int) -> None:
@@ -201,8 +205,9 @@ class Meter:
         self.in_notebook += count
         self.in_notebook_s += duration_s
         self._processor_s += processor_s
+        self.used = self._processor_s / max(self.in_notebook_s, 1e-9)
         # Libraries whose threads spin would seem to use all processors, so one is the most.
-        self.busy = min(1.0, self._processor_s / max(self.in_notebook_s, 1e-9))
+        self.busy = min(1.0, self.used)
         self.only_computes = self.busy >= _UNDISTURBED
         if is_first:  # It may have imported or compiled something, so it only counts until there is another.
             self.work_s = duration_s / count
@@ -246,6 +251,8 @@ class Meter:
             processors,
             work_s=self.work_s or 0.0,
             busy=self.busy,
+            used=self.used,
+            earlier_s=self.earlier_s,
             notebook_s=overhead_s if self.notebook_s is None else self.notebook_s,
             node_s=overhead_s if self.node_s is None else self.node_s,
             prepare_s=0.0 if self.is_prepared else _ANALYSIS_S + PASSES_TO_PREPARE * self.variables_pass_s,

@@ -120,7 +120,7 @@ class Planner:
 
     def _costs(self) -> RemainingCosts:
         costs = self.meter.costs(self.left, self._nodes.slots, self._nodes.processors)
-        return replace(costs, is_prepared=True) if self._nodes.are_prepared else costs
+        return replace(costs, is_prepared=self._nodes.are_prepared, import_s=self._nodes.import_s)
 
     # --- before the first iteration ---
 
@@ -287,6 +287,8 @@ class Planner:
                     "would save"
                 )
                 return Reason(0, text, Cause.COSTLY, self.heaviest)
+            case Bottleneck.IMPORTS:
+                return Reason(0, "would gain less than it loses while the nodes import its libraries", Cause.BRIEF)
             case Bottleneck.PROCESSORS if self._nodes.slots < self._nodes.all_slots:
                 text = f"reads {self.heaviest!r}, and there is not enough free memory for a copy on each node"
                 return Reason(0, text, Cause.MEMORY, self.heaviest)

@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 POLL_S = 0.02
 _NOT_IMPORTED = frozenset(("mpreg_lab", "IPython"))
 """The `open` and the `display` of a notebook belong to IPython, but a node needs little else of it."""
+_MODULE_S = 0.005
+"""What it takes to import a module of a framework, with its share of the libraries that these load."""
 _SWITCH_S = 0.0002
 _switching = runtime.Lock()
 _switch_intervals_s: list[float] = []
@@ -68,6 +70,7 @@ class LoopNodes:
         self._options = options
         self._globals = globals_
         self._libraries: set[str] = set()
+        self._import_s = 0.0
         self._has_begun = False
         self._ready = runtime.Event()
         self._closed = runtime.Event()
@@ -141,7 +144,20 @@ class LoopNodes:
 
     def need(self, libraries: Iterable[str]) -> None:
         """Note packages that they must import before they count as ready."""
-        self._libraries |= {*libraries} - sys.stdlib_module_names - _NOT_IMPORTED
+        added = {*libraries} - sys.stdlib_module_names - _NOT_IMPORTED - self._libraries
+        if not added:
+            return
+        from mpreg_lab.cluster.preloading import FRAMEWORKS, SAFE_TO_FORK
+
+        self._libraries |= added
+        if not self._libraries.isdisjoint(FRAMEWORKS):
+            own = self._libraries.difference(SAFE_TO_FORK)
+            self._import_s = _MODULE_S * sum(name.partition(".")[0] in own for name in list(sys.modules))
+
+    @property
+    def import_s(self) -> float:
+        """See `RemainingCosts`."""
+        return 0.0 if not self._import_s or self._has_begun or self.state is NodeState.READY else self._import_s
 
     @property
     def state(self) -> NodeState:

@@ -51,6 +51,7 @@ class HeadStart:
         self._ended = runtime.Event()
         self._sending = runtime.Lock()
         self._began_s = runtime.monotonic()
+        self._processor_s = runtime.process_time()
 
     def run(self, body: Callable[[], object]) -> Effects | None:
         """Run the iteration. Return what it has done to files since the nodes began."""
@@ -96,7 +97,9 @@ class HeadStart:
             # The others are expected to be as long as this one has been, and this one has not ended.
             elapsed_s = runtime.monotonic() - self._began_s
             work_s = max(self._costs.work_s, elapsed_s * (1 + 2 / self._costs.left))
-            decision = policy.decide(replace(self._costs, work_s=work_s), self._nodes.state)
+            used = (runtime.process_time() - self._processor_s) / elapsed_s
+            costs = replace(self._costs, work_s=work_s, used=used, import_s=self._nodes.import_s)
+            decision = policy.decide(costs, self._nodes.state)
             if decision is Decision.SEND:
                 return True
             if decision is Decision.START:

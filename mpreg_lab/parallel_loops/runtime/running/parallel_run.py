@@ -180,7 +180,8 @@ class ParallelRun:
     def _costs(self) -> RemainingCosts:
         unread = self.reader.unread
         costs = self.meter.costs(unread, self._nodes.slots, self._nodes.processors)
-        return replace(costs, left=costs.left + len(self.waiting), is_prepared=self._nodes.are_prepared)
+        left = costs.left + len(self.waiting)
+        return replace(costs, left=left, is_prepared=self._nodes.are_prepared, import_s=self._nodes.import_s)
 
     # --- until the nodes take over ---
 
@@ -226,7 +227,7 @@ class ParallelRun:
         if self._prepared.options.asks_for_nodes:
             return True
         if not self._ran_here:
-            if not self._course.sends_at_once or nodes.state is NodeState.ABSENT:
+            if not self._course.sends_at_once or nodes.state is NodeState.ABSENT or nodes.import_s:
                 return False
             nodes.start()
             return nodes.wait(POLL_S)  # They answer at once if they have the libraries.
