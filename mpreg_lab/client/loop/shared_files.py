@@ -26,6 +26,8 @@ from mpreg_lab.workflow.steps.output_codec import find
 _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
 _TESTS = frozenset(("exists", "is_file", "isfile"))
+_MAPS = frozenset(("memmap", "open_memmap"))
+"""To make one again erases the parts that other calls have filled."""
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
 _OF_THREAD = frozenset(("get_ident", "get_native_id", "current_thread"))
 _OF_PROCESS = frozenset(("getpid", "current_process"))
@@ -93,7 +95,8 @@ class SharedFiles:
         self.has_race = True
         if self._slots == 1 or Effect.LOGGED in use.effects or any(map(_LOCKS.fullmatch, self._names)):
             return False
-        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= self._slots
+        most_writers = self._slots if _MAPS.isdisjoint(self._names) else 1
+        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= most_writers
         return not is_made_once or _TESTS.isdisjoint(self._names)
 
     def _belongs_to_slot(self, path: str, use: _Use) -> bool:

@@ -99,6 +99,11 @@ def count_in_map(number):
 def mapped_scratch(number):
     np.memmap(FOLDER + "/scratch", mode="w+", shape=1)[0] = number
     return np.memmap(FOLDER + "/scratch", mode="r+")[0]
+def fill_new_map(number):
+    is_new = not Path(FOLDER, "map").exists() or number == 1  # as if both had looked at once
+    while number and not os.access(FOLDER + "/filled", os.F_OK): pass  # A write to a truncated map ends the process.
+    np.memmap(FOLDER + "/map", mode="w+" if is_new else "r+", shape=2)[number] = 1
+    os.makedirs(FOLDER + "/filled", exist_ok=True)
 def download(number):
     path = Path(FOLDER, "download")
     if not path.exists():
@@ -263,6 +268,11 @@ def test_calls_may_fill_one_memory_map(cluster, names, function, tmp_path):
     list(cluster.map(names[function], range(6)))
 
     assert np.load(tmp_path / "rows.npy").tolist() == [*range(6)]
+
+
+def test_calls_that_each_make_a_missing_memory_map_raise(cluster, names):
+    with pytest.raises(RunError, match="changed 'map'"):
+        list(cluster.map(names["fill_new_map"], range(2)))
 
 
 def test_each_process_may_have_a_scratch_file(cluster, names):
