@@ -19,6 +19,7 @@ from mpreg_lab.cluster.launcher import Handle, Launcher
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
+from mpreg_lab.values.comparing.connections import database_states
 from mpreg_lab.values.comparing.fingerprint import ReadOnce
 from mpreg_lab.values.comparing.parts import Parts, State
 from mpreg_lab.values.inspection.libraries import is_importable
@@ -187,7 +188,7 @@ def _is_deleted(place: Place) -> bool:
 
 
 def _key(use: Use) -> State:
-    return frozenset(use.functions), use.parts.state()
+    return frozenset(use.functions), use.parts.state(), database_states(use.parts)
 
 
 def _shared_in(parts: Parts) -> tuple[list[Place], list[type]]:

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 
 from mpreg_lab.cluster.launcher import Handle
-from mpreg_lab.errors import ClusterError
+from mpreg_lab.errors import ClusterError, UnserialisableArgumentError
 from mpreg_lab.node.execution.module_copies import Assignment
 from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.values.comparing.fingerprint import modifiable_in
@@ -88,6 +88,12 @@ class Update:
         for place, content in self._places.items():
             if place in on_first_use or content == self._before.get(place) or is_always_code(place.module):
                 continue
+            if place in differences.places and content.has_database:
+                raise UnserialisableArgumentError(
+                    f"{place} has a sqlite3.Connection, which cannot be sent. Each node opens its own when it "
+                    "imports the module, and would see other rows. Commit them to a file that the module opens, or "
+                    "run the call in the notebook"
+                )
             if place in differences.places or (place in unsent and place in self._replaced):
                 self._warn(
                     place,

@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection
 from types import FunctionType, MethodType, ModuleType
 from typing import Any, NamedTuple
 
+from mpreg_lab.values.comparing.connections import database_states
 from mpreg_lab.values.comparing.fingerprint import Fingerprint, combined, fingerprint
 from mpreg_lab.values.comparing.parts import CODE, NAMES, Parts, definition_of, members_of
 from mpreg_lab.values.inspection.lazy_imports import resolved
@@ -62,6 +63,7 @@ class Content(NamedTuple):
     classes: tuple[int, ...] = ()
     """The addresses of the classes that are sent with it."""
     unknown: str = ""
+    has_database: bool = False
 
 
 def places_in(parts: Parts) -> list[Place]:
@@ -103,7 +105,9 @@ def content_at(place: Place, read: Callable[[Any], Fingerprint] = fingerprint) -
     addresses = tuple([address for part in parts.found for address in part.fingerprint.addresses])
     classes = tuple([id(each) for each in parts.references if isinstance(each, type) and not is_importable(each)])
     unknown = next((part.fingerprint.unknown for part in parts.found if part.fingerprint.unknown), "")
-    return Content(combined(*map(parts.digest, parts.found)).hex(), addresses, classes, unknown)
+    databases = database_states(parts)
+    digest = combined(*map(parts.digest, parts.found), *databases).hex()
+    return Content(digest, addresses, classes, unknown, bool(databases))
 
 
 def pack_variables(places: Collection[Place], differing: Collection[Place]) -> Packed:

@@ -12,6 +12,7 @@ import pytest
 
 from mpreg_lab import LocalCluster, Step, Workflow
 from mpreg_lab.cluster.sending import module_files, shared_state
+from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.values.comparing import fingerprint
 
 _numbers = itertools.count()
@@ -284,6 +285,48 @@ def test_a_connection_of_a_module_is_one_warning(cluster, write):
 
     assert (first.result(), cluster.submit(shop.get).result()) == (True, True)
     shop.db.close()
+
+
+SHOP = """
+import sqlite3, threading, types
+def connect(path):
+    db = sqlite3.connect(path, check_same_thread=False)
+    db.row_factory = lambda cursor, row: dict(zip([each[0] for each in cursor.description], row))
+    db.executescript("create table if not exists t as select 1 as n")
+    return db
+store = types.SimpleNamespace(lock=threading.Lock(), db=connect({!r}))
+def total(): return store.db.execute("select sum(n) as n from t").fetchone()["n"]
+"""
+
+
+@pytest.mark.filterwarnings("ignore:.*has a sqlite3.Connection")
+@pytest.mark.parametrize("was_sent", [False, True])
+@pytest.mark.parametrize(
+    ("path", "change", "total"),
+    [
+        (":memory:", "store.db.execute('select * from t')", 1),
+        (":memory:", "store.db.executescript('insert into t values (2)')", None),
+        (":memory:", "store.db.executescript('drop table t; create table t as select 3 as n')", None),
+        ("shop.db", "store.db.executescript('insert into t values (2)')", 3),
+        ("shop.db", "store.db.execute('insert into t values (2)')", None),
+        ("shop.db", "store.db.close(); store.db = connect(FOLDER / 'other.db')", None),
+    ],
+)
+def test_a_connection_of_a_module_has_the_rows_of_the_notebook_or_raises(
+    cluster, write, tmp_path, was_sent, path, change, total
+):
+    shop = write(SHOP.format(path if path == ":memory:" else str(tmp_path / path)))
+    if was_sent:
+        assert cluster.submit(shop.total).result() == 1
+    exec(change, vars(shop) | {"FOLDER": tmp_path})
+
+    for _ in range(2):
+        if total is None:
+            with pytest.raises(UnserialisableArgumentError, match=r"\.store has a sqlite3.Connection"):
+                cluster.submit(shop.total).result()
+        else:
+            assert cluster.submit(shop.total).result() == total
+    shop.store.db.close()
 
 
 def test_variables_that_share_an_object_still_do_after_it_was_sent(cluster, write):
