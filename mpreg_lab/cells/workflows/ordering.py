@@ -46,6 +46,7 @@ def order(flow: Flow) -> None:
     _follow_threads(flow)
     _follow_places(flow)
     _follow_checks(flow)
+    _follow_seed(flow)
 
 
 def _follow_gates(flow: Flow) -> None:
@@ -104,6 +105,24 @@ def _follow_threads(flow: Flow) -> None:
                 readers.setdefault(name, []).append(each)
         for other, shared in awaited.items():
             each.waits.setdefault(other, Wait(f"line {other.node.lineno} uses {shared} too"))
+
+
+def _follow_seed(flow: Flow) -> None:
+    """Let the other lines on threads keep clear of a seed and its draws. A thread takes any draw for its own."""
+    if not flow.rules.on_threads or not any(Act.SEEDS in each.effects.own_acts for each in flow.steps):
+        return
+    drawing = [each for each in flow.steps if each.effects.acts & {Act.SEEDS, Act.DRAWS}]
+    first, last = flow.steps.index(drawing[0]), flow.steps.index(drawing[-1])
+    earlier = _Earlier()
+    for position, each in enumerate(flow.steps):
+        if each.stated != () and (position == first or position > last):
+            had_waits = bool(each.waits)
+            if position == first:
+                _add_waits(each, flow.steps[:first], earlier, "shares the random generator that this line seeds")
+            else:
+                _add_waits(each, drawing[-1:], earlier, "uses the random generator")
+            each.only_call_waits |= bool(each.waits) and not had_waits
+        earlier.add(each)
 
 
 def _follow_places(flow: Flow) -> None:

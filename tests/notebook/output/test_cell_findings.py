@@ -163,6 +163,14 @@ def test_a_line_that_has_changed_its_node_process_runs_again(notebook):
     assert said(notebook, "random.seed(0)\nnp.random.seed(0)") == []
 
 
+@pytest.mark.parametrize("text", ["a = linger(0.5)\n{}", "{}\na = linger(0.5)"], ids=["above", "below"])
+def test_on_threads_a_line_beside_a_seed_is_not_taken_to_have_drawn(notebook, text):
+    run(notebook, "def linger(s): time.sleep(s); return 4")
+
+    assert said(notebook, text.format("n = linger(0.1)\nrandom.seed(n)\nx = random.random()"), "--threads") == []
+    assert run(notebook, "x == random.Random(4).random(), a") == (True, 4)
+
+
 def test_on_threads_a_changed_global_is_only_an_error_if_a_line_does_not_wait_for_it(notebook):
     run(notebook, "def note(): return hide(old)\ndef size(*_): return len(old)")
 

@@ -444,6 +444,17 @@ def test_a_context_in_an_inner_loop_is_not_examined_in_each_round(notebook, monk
     assert 0 < marks.call_count < 50
 
 
+def test_a_hidden_change_late_in_an_inner_loop_raises(notebook):
+    notebook.begin("import heapq\nout, table = [], [1]\nshelf = {'a': table}\ndef size(n): return slow(n), len(table)")
+
+    seen = notebook.run(
+        "%%mpreg_parallel --always\nfor i in range(3):\n  for n in range(40):\n    out.append(size(n))\n"
+        "    heapq.heappush(shelf['a'] if (i, n) == (0, 30) else [], len(out))"
+    )
+
+    assert "it changes 'table'" in str(seen.error)
+
+
 def test_a_hidden_change_of_a_setting_inside_its_context_is_noticed(notebook):
     notebook.begin(NOTES + "    getattr(np, 'set' + 'err')(divide='raise')")
 
