@@ -194,6 +194,11 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
             return _is_named_call(call.left, statement) and not is_mistake
         if isinstance(call, ast.Attribute):
             return call.attr.startswith("_") and call is not top
+        if isinstance(call, ast.Set):  # The notation cannot put a step there.
+            return any(isinstance(each, ast.Call) and statement.uses_result(each) for each in ast.walk(call))
+        if isinstance(call, ast.List | ast.Tuple | ast.Dict | ast.Starred):
+            parts = (each for each in ast.iter_child_nodes(call) if isinstance(each, ast.expr))
+            return any(map(is_misread_argument, parts))
         if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
             return False
         if call in effects.with_formulas:
@@ -205,11 +210,12 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
                 not statement.uses_result(each) or ast.unparse(call.func) == "next"
             ):
                 return True
-            if each in effects.local or (
-                statement.uses_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)
-            ):
+            if each in effects.local or is_misread_argument(each):
                 return True
         return False
+
+    def is_misread_argument(part: ast.expr) -> bool:
+        return statement.uses_result(part) and not isinstance(part, ast.BinOp) and is_misread(part)
 
     top = getattr(*call_place(node))
     if top in effects.local:

@@ -77,9 +77,13 @@ class Memory:
         if type(view) is memoryview and id(view.obj) in self._buffers:
             return view.obj, None
         for block in _blocks_of(view):
-            if (found := self.around(block, without)) is not None:
+            # A column can be the very array from which it was made, and no view of it.
+            if (found := self._around_array(block, without)) is not None:
                 return found[0], None
-        span = span_of(view) if may_be_view(view) else None
+        return self._around_array(view, without) if may_be_view(view) else None
+
+    def _around_array(self, view: Any, without: Container[int]) -> tuple[Any, Layout | None] | None:
+        span = span_of(view)
         if span is None:
             return None
         is_writable = not _is_array(view) or view.flags.writeable

@@ -107,6 +107,30 @@ def test_a_line_with_a_lost_change_runs_again_if_something_would_have_seen_it(no
         run(notebook, "for name in ('a', 't', 'e'): globals().pop(name, None)")
 
 
+@on_both
+def test_a_column_that_is_the_array_of_another_step_changes_that_array(notebook):
+    said(notebook, "a = np.array([1, 2])\ns = pd.Series(a, copy=False)\ns.iloc[0] = 9\nn = int(a[0])", "--always")
+
+    assert run(notebook, "a.tolist(), n") == ([9, 2], 9)
+
+
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("[g(1), g(2)]", "(g(1), 2)", "{'a': g(1)}", "*[g(1)]", "item=[[g(1)]]", "**{'item': g(1)}"),
+        *("[wrap(g(1))]", "{g(1)}", "{count(a)}", "[count(a), count([a])]"),
+    ],
+)
+def test_a_list_of_arguments_can_call_the_result_of_a_step(notebook, value):
+    run(notebook, "import functools\ndef power(): return functools.partial(pow, 2)")
+    text = f"g = power()\na = load()\nw = wrap({value})\nt = [wrap({value}) for _ in 'ab']"
+
+    said(notebook, text, "--always")
+
+    plain, _ = in_plain_python(f"{NOTEBOOK}import functools\ndef power(): return functools.partial(pow, 2)", text)
+    assert run(notebook, "w, t") == (plain["w"], plain["t"])
+
+
 def test_a_cached_step_still_has_its_finding_for_the_line_that_now_misses_its_change(notebook):
     text = "a = load()\nn = hide(a)"
 
