@@ -194,33 +194,43 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
             return _is_named_call(call.left, statement) and not is_mistake
         if isinstance(call, ast.Attribute):
             return call.attr.startswith("_") and call is not top
-        if isinstance(call, ast.Set):  # The notation cannot put a step there.
-            return any(isinstance(each, ast.Call) and statement.uses_result(each) for each in ast.walk(call))
-        if isinstance(call, ast.List | ast.Tuple | ast.Dict | ast.Starred):
-            parts = (each for each in ast.iter_child_nodes(call) if isinstance(each, ast.expr))
-            return any(map(is_misread_argument, parts))
+        if _has_invalid_step(call, statement):
+            return True
         if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
             return False
         if call in effects.with_formulas:
-            return True
-        if statement.uses_result(call.func) and ast.unparse(call.func) not in statement.written.by_name:
             return True
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
             if isinstance(each, ast.GeneratorExp) and (
                 not statement.uses_result(each) or ast.unparse(call.func) == "next"
             ):
                 return True
-            if each in effects.local or is_misread_argument(each):
+            if each in effects.local or (
+                statement.uses_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)
+            ):
                 return True
         return False
-
-    def is_misread_argument(part: ast.expr) -> bool:
-        return statement.uses_result(part) and not isinstance(part, ast.BinOp) and is_misread(part)
 
     top = getattr(*call_place(node))
     if top in effects.local:
         return True
     return any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
+
+
+def _has_invalid_step(part: ast.AST, statement: Statement) -> bool:
+    """Whether the notation would make a step that cannot work, such as one whose function is a result."""
+    match part:
+        case ast.Set():  # It cannot hold a step.
+            return any(isinstance(each, ast.Call) and statement.uses_result(each) for each in ast.walk(part))
+        case ast.Call() if not _is_named_call(part, statement):
+            return False
+        case ast.Call(func) if statement.uses_result(func) and ast.unparse(func) not in statement.written.by_name:
+            return True
+        case ast.Call(ast.Name("next"), [ast.GeneratorExp() as items, *_]) if statement.uses_result(items):
+            return True  # Its step would get a list.
+        case ast.Call() | ast.keyword() | ast.Starred() | ast.List() | ast.Tuple() | ast.Dict():
+            return any(_has_invalid_step(each, statement) for each in ast.iter_child_nodes(part))
+    return False
 
 
 def _is_named_call(call: ast.expr, statement: Statement) -> bool:

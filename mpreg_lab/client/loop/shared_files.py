@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import PurePath
-from types import FunctionType
+from types import CodeType, FunctionType
 from typing import Any
 
 from mpreg_lab.client.runs.code_versions import parts_without_data
@@ -27,7 +27,7 @@ _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
 _TESTS = frozenset(("exists", "is_file", "isfile"))
 _MAPS = frozenset(("memmap", "open_memmap"))
-"""To make one again erases the parts that other calls have filled."""
+_MOVES = frozenset(("rename", "replace", "move"))
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
 _OF_THREAD = frozenset(("get_ident", "get_native_id", "current_thread"))
 _OF_PROCESS = frozenset(("getpid", "current_process"))
@@ -95,8 +95,7 @@ class SharedFiles:
         self.has_race = True
         if self._slots == 1 or Effect.LOGGED in use.effects or any(map(_LOCKS.fullmatch, self._names)):
             return False
-        most_writers = self._slots if _MAPS.isdisjoint(self._names) else 1
-        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= most_writers
+        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= (1 if self._makes_map else self._slots)
         return not is_made_once or _TESTS.isdisjoint(self._names)
 
     def _belongs_to_slot(self, path: str, use: _Use) -> bool:
@@ -115,9 +114,19 @@ class SharedFiles:
         return sum(member.slots for member in self._members())
 
     @cached_property
+    def _makes_map(self) -> bool:
+        """Whether the code makes a memory map in its final place. That erases the parts which others have filled."""
+        has_mode = any("w+" in mentions(code).texts for code in self._code)
+        return has_mode and not _MAPS.isdisjoint(self._names) and _MOVES.isdisjoint(self._names)
+
+    @cached_property
     def _names(self) -> set[str]:
+        return {name for code in self._code for name in mentions(code).names}
+
+    @cached_property
+    def _code(self) -> list[CodeType]:
         try:
             references = parts_without_data(self._function).references
         except Exception:  # noqa: BLE001  # It reads objects of the user.
-            return set()
-        return {name for each in references if type(each) is FunctionType for name in mentions(each.__code__).names}
+            return []
+        return [each.__code__ for each in references if type(each) is FunctionType]

@@ -7,9 +7,10 @@ from __future__ import annotations
 
 import dis
 import functools
+from itertools import pairwise
 from types import CodeType, FrameType
 
-from mpreg_lab.values.inspection.bytecode import instructions
+from mpreg_lab.values.inspection.bytecode import Instruction, instructions
 from mpreg_lab.values.inspection.libraries import is_library
 
 
@@ -32,6 +33,8 @@ def _writes_fixed_part(code: CodeType, call_offset: int) -> bool:
         return False
     name = store.argval[0] if type(store.argval) is tuple else store.argval
     steps = instructions(code)
+    if any(_is_subscript(each) and after == ("STORE_FAST", name) for each, after in pairwise(steps)):
+        return False  # As in `m = m[number]`, the name now has a part.
     for first, second, third in zip(steps, steps[1:], steps[2:], strict=False):
         if first == ("LOAD_FAST", name) and second.opname == "LOAD_CONST" and third.opname in ("STORE_SUBSCR", "COPY"):
             return True
@@ -40,6 +43,13 @@ def _writes_fixed_part(code: CodeType, call_offset: int) -> bool:
     return False
 
 
+def _is_subscript(step: Instruction) -> bool:
+    return step.opname == "BINARY_SLICE" or (step.opname == "BINARY_OP" and step.argval == _SUBSCRIPT)
+
+
+(_SUBSCRIPT,) = (
+    each.argval for each in dis.get_instructions(compile("a[b]", "<operator>", "eval")) if each.opname == "BINARY_OP"
+)
 _IN_PLACE = frozenset(
     each.argval
     for operator in ("+", "-", "*", "/", "|", "&")

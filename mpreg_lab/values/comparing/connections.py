@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import sys
+import zlib
 from contextlib import closing
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 from .fingerprint import with_objects
@@ -27,11 +30,21 @@ def _state_of(connection: Connection) -> str:
 
     try:
         with closing(sqlite3.Cursor(connection)) as cursor:
-            files = [row[2] for row in cursor.execute("PRAGMA database_list") if row[1] != "temp"]
-            if all(files) and not connection.in_transaction:
-                return repr(files)
-            # Only this connection has the rows.
-            version = None if files[0] else cursor.execute("PRAGMA schema_version").fetchone()
-            return repr((files, version, connection.total_changes))
+            files = {name: file for _, name, file in cursor.execute("PRAGMA database_list")}
+            state: list[object] = []
+            if files.pop("temp", None) is not None and cursor.execute("SELECT 1 FROM sqlite_temp_master").fetchall():
+                state.append(zlib.crc32(connection.serialize(name="temp")))
+            paths = list(files.values())
+            if not paths[0]:
+                state.append(cursor.execute("PRAGMA schema_version").fetchone())
+            if not all(paths) or _has_uncommitted_rows(connection, paths[0]):  # Only this connection has them.
+                state.append(connection.total_changes)
+            return repr((paths, state))
     except sqlite3.Error:  # It is closed, or belongs to another thread.
         return ""
+
+
+def _has_uncommitted_rows(connection: Connection, path: str | bytes) -> bool:
+    # With `autocommit=False`, a transaction is always open, and only its journal shows that it has written.
+    is_always_open = connection.autocommit is False
+    return connection.in_transaction and (not is_always_open or Path(f"{os.fsdecode(path)}-journal").exists())

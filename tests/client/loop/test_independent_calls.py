@@ -87,6 +87,19 @@ def fill_at_offset(number):
 def fill_by_name(number):
     rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
     rows[number] += number + 0 * rows[0]
+def fill_slice(number):
+    rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
+    rows = rows[number : number + 1]
+    rows[:] = number
+def fill_row(number):
+    rows = np.memmap(FOLDER + "/rows.npy", "f8", "r+", 128, (6, 1))
+    rows = rows[number]
+    rows[:] = number
+def read_new_map(number):
+    if not Path(FOLDER, "map").exists() or number == 1:  # as if both had looked at once
+        np.arange(2.0).tofile(f"{FOLDER}/new {number}")
+        os.replace(f"{FOLDER}/new {number}", FOLDER + "/map")
+    return np.memmap(FOLDER + "/map", "f8", "r")[number]
 def replace_map(number):
     rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
     rows[:] = rows + 1
@@ -261,7 +274,7 @@ def test_a_shared_file_raises(cluster, names, function, tmp_path):
         list(cluster.map(names[function], range(6)))
 
 
-@pytest.mark.parametrize("function", ["fill", "fill_at_offset", "fill_by_name"])
+@pytest.mark.parametrize("function", ["fill", "fill_at_offset", "fill_by_name", "fill_slice", "fill_row"])
 def test_calls_may_fill_one_memory_map(cluster, names, function, tmp_path):
     np.save(tmp_path / "rows.npy", np.zeros(6))
 
@@ -273,6 +286,10 @@ def test_calls_may_fill_one_memory_map(cluster, names, function, tmp_path):
 def test_calls_that_each_make_a_missing_memory_map_raise(cluster, names):
     with pytest.raises(RunError, match="changed 'map'"):
         list(cluster.map(names["fill_new_map"], range(2)))
+
+
+def test_calls_may_each_make_a_missing_file_that_they_map_to_read_it(cluster, names):
+    assert list(cluster.map(names["read_new_map"], range(2))) == [0, 1]
 
 
 def test_each_process_may_have_a_scratch_file(cluster, names):

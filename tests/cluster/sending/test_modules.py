@@ -290,12 +290,14 @@ def test_a_connection_of_a_module_is_one_warning(cluster, write):
 SHOP = """
 import sqlite3, threading, types
 def connect(path):
-    db = sqlite3.connect(path, check_same_thread=False)
+    db = sqlite3.connect(path, check_same_thread=False, **dict(autocommit=False) if "open" in str(path) else dict())
     db.row_factory = lambda cursor, row: dict(zip([each[0] for each in cursor.description], row))
-    db.executescript("create table if not exists t as select 1 as n")
+    db.executescript("create table if not exists t as select 1 as n; create temp table chosen(n)")
+    db.commit()
     return db
 store = types.SimpleNamespace(lock=threading.Lock(), db=connect({!r}))
-def total(): return store.db.execute("select sum(n) as n from t").fetchone()["n"]
+def total():
+    with store.db: return store.db.execute("select sum(n) as n from t").fetchone()["n"]
 """
 
 
@@ -309,6 +311,9 @@ def total(): return store.db.execute("select sum(n) as n from t").fetchone()["n"
         (":memory:", "store.db.executescript('drop table t; create table t as select 3 as n')", None),
         ("shop.db", "store.db.executescript('insert into t values (2)')", 3),
         ("shop.db", "store.db.execute('insert into t values (2)')", None),
+        ("shop.db", "store.db.executescript('insert into chosen values (2)')", None),
+        ("open.db", "store.db.execute('insert into t values (2)')", None),
+        ("open.db", "store.db.execute('insert into t values (2)'); store.db.commit()", 3),
         ("shop.db", "store.db.close(); store.db = connect(FOLDER / 'other.db')", None),
     ],
 )

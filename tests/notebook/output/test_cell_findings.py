@@ -118,7 +118,7 @@ def test_a_column_that_is_the_array_of_another_step_changes_that_array(notebook)
     "value",
     [
         *("[g(1), g(2)]", "(g(1), 2)", "{'a': g(1)}", "*[g(1)]", "item=[[g(1)]]", "**{'item': g(1)}"),
-        *("[wrap(g(1))]", "{g(1)}", "{count(a)}", "[count(a), count([a])]"),
+        *("[wrap(g(1))]", "{g(1)}", "{count(a)}", "[next(n for n in a)]", "[count(a), count([a])]"),
     ],
 )
 def test_a_list_of_arguments_can_call_the_result_of_a_step(notebook, value):
@@ -129,6 +129,12 @@ def test_a_list_of_arguments_can_call_the_result_of_a_step(notebook, value):
 
     plain, _ = in_plain_python(f"{NOTEBOOK}import functools\ndef power(): return functools.partial(pow, 2)", text)
     assert run(notebook, "w, t") == (plain["w"], plain["t"])
+
+
+def test_the_calls_in_a_dict_of_arguments_are_steps_beside_a_private_attribute(notebook):
+    said(notebook, "a = load()\nw = wrap({'kind': type(a).__name__, 'n': count(a)})", "--always -o last")
+
+    assert run(notebook, "w.item, 'count(a)' in last.record.steps") == ({"kind": "list", "n": 3}, True)
 
 
 def test_a_cached_step_still_has_its_finding_for_the_line_that_now_misses_its_change(notebook):
