@@ -216,9 +216,9 @@ class MpregBackend(AutoBatchingMixin, ParallelBackendBase):  # type: ignore[misc
                     calls.print_output(tasks)
                 except Exception as error:  # noqa: BLE001  # a warning that a filter raises: joblib must get it
                     tasks.error = tasks.error or error
-                large.clear()
                 callback(tasks)
             finally:
+                large.clear()  # Only now, because the next batch would otherwise send the same values again.
                 if calls.remove(tasks):
                     loop.pause()
 

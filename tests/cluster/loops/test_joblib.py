@@ -137,7 +137,8 @@ class Table:
         return Table, (self.rows,)
 
 
-def test_a_large_argument_is_sent_once_and_released_afterwards(cluster: LocalCluster):
+@pytest.mark.parametrize("pre_dispatch", ["2 * n_jobs", 1])  # With one, each task ends before the next is submitted.
+def test_a_large_argument_is_sent_once_and_released_afterwards(cluster: LocalCluster, pre_dispatch: Any):
     Table.pickled = 0
     table, array = Table(bytes(2_000_000)), np.ones(1_000_000)
     backend = MpregBackend(cluster)
@@ -146,7 +147,8 @@ def test_a_large_argument_is_sent_once_and_released_afterwards(cluster: LocalClu
         return len(table.rows) + array[i]
 
     with parallel_config(backend):
-        assert Parallel(batch_size=1)(delayed(size)(table, i, array=array) for i in range(30)) == [2_000_001] * 30
+        parallel = Parallel(batch_size=1, pre_dispatch=pre_dispatch)
+        assert parallel(delayed(size)(table, i, array=array) for i in range(30)) == [2_000_001] * 30
     if has_processes(cluster):
         assert Table.pickled < 30  # the number of tasks. Checking, copying and sending it once takes seven
     assert dict(backend._large) == {}
