@@ -108,6 +108,7 @@ class RemainingCosts:
         import_s: What each node needs to import a framework such as PyTorch, unless that has begun.
         used: The processors that the work uses in the notebook, which these imports compete for.
         earlier_s: How long earlier executions of the loop have run in the notebook.
+        is_confirmed: Whether `work_s` rests on more than the first iteration.
     """
 
     left: int
@@ -125,6 +126,7 @@ class RemainingCosts:
     import_s: float = 0.0
     used: float = 1.0
     earlier_s: float = 0.0
+    is_confirmed: bool = True
 
     @property
     def in_order_s(self) -> float:
@@ -154,18 +156,25 @@ def decide(costs: RemainingCosts, nodes: NodeState) -> Decision:
         return Decision.SEND
     if nodes is NodeState.ABSENT and not _is_worth_start(costs):
         return Decision.STAY
+    if _lost_to_imports_s(costs) and not costs.is_confirmed and _MARGIN * costs.work_s < costs.import_s:
+        return Decision.STAY  # The first call of a model reads its weights, and can take many times as long.
     return Decision.START if _is_worth_imports(costs) else Decision.STAY
 
 
+def _lost_to_imports_s(costs: RemainingCosts) -> float:
+    """Return how much the imports of the nodes would delay the iterations in the notebook, if that is noticeable."""
+    share = (costs.slots + costs.used - costs.processors) / costs.processors
+    return costs.import_s * share if share > _INVESTMENT else 0.0
+
+
 def _is_worth_imports(costs: RemainingCosts) -> bool:
-    """Whether the loop gains more after the imports than it loses during them."""
-    lost_s = costs.import_s * (costs.slots + costs.used - costs.processors) / costs.processors
-    if lost_s <= _INVESTMENT * costs.import_s:
+    if not (lost_s := _lost_to_imports_s(costs)):
         return True
-    # A loop that has been executed before is likely to be executed as often again.
-    afterwards_s = costs.in_order_s + costs.earlier_s - costs.import_s
+    # A loop is likely to be executed as often again. Only its idle processors certainly gain then.
+    later_s = costs.earlier_s * max(0.0, 1 - costs.used / costs.processors)
+    gain_s = (costs.in_order_s - costs.import_s) * (1 - costs.parallel_s / costs.in_order_s) + later_s
     # Threads of a library wait for each other, so they lose more than their share of the processors.
-    return afterwards_s * (1 - costs.parallel_s / costs.in_order_s) >= _MARGIN * lost_s
+    return gain_s >= _MARGIN * lost_s
 
 
 def _is_worth_start(costs: RemainingCosts) -> bool:

@@ -111,7 +111,8 @@ def test_a_loop_returns_if_its_iterations_cost_the_notebook_more_than_their_work
         ({"used": 1.0, "left": 70}, Decision.START),
         ({"left": 70}, Decision.STAY),
         ({"left": 200}, Decision.START),
-        ({"earlier_s": 60.0}, Decision.START),
+        ({"used": 1.0, "earlier_s": 20.0}, Decision.START),
+        ({"earlier_s": 60.0}, Decision.STAY),
         ({"used": 0.05, "busy": 0.05}, Decision.START),
         ({"processors": 8}, Decision.START),
         ({"import_s": 0.0}, Decision.START),
@@ -124,6 +125,14 @@ def test_nodes_import_a_framework_only_if_the_loop_gains_more_than_that_slows_it
 
     assert policy.decide(costs, nodes) is decision
     assert policy.bottleneck(costs) is (Bottleneck.IMPORTS if decision is Decision.STAY else None)
+
+
+@pytest.mark.parametrize(("work_s", "decision"), [(2.0, Decision.STAY), (5.0, Decision.START)])
+def test_a_first_iteration_starts_these_imports_only_if_it_is_too_long_for_a_warm_up(work_s, decision):
+    costs = RemainingCosts(25, 2, 2, work_s, import_s=8.0, used=2.0)
+
+    assert policy.decide(costs, NodeState.ABSENT) is Decision.START
+    assert policy.decide(replace(costs, is_confirmed=False), NodeState.ABSENT) is decision
 
 
 def test_the_bottleneck_is_the_cost_without_which_the_loop_would_gain():

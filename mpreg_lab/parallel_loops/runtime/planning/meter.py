@@ -253,6 +253,7 @@ class Meter:
             busy=self.busy,
             used=self.used,
             earlier_s=self.earlier_s,
+            is_confirmed=bool(self._work.all_s or self.earlier_s),
             notebook_s=overhead_s if self.notebook_s is None else self.notebook_s,
             node_s=overhead_s if self.node_s is None else self.node_s,
             prepare_s=0.0 if self.is_prepared else _ANALYSIS_S + PASSES_TO_PREPARE * self.variables_pass_s,
