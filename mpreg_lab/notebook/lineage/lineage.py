@@ -656,7 +656,7 @@ def _why_missed(user: Execution, name: str, source: Execution) -> str:
         return f"its {quoted} comes from a deleted cell"
     if name in source.cell.dropped:
         return f"{source.cell.title} no longer assigns {quoted}"
-    if writer.assigns_since[name] > user.cell.request.turn:
+    if writer.assigns_since.get(name, 0) > user.cell.request.turn:  # It may no longer assign that name.
         return f"{writer.title} has begun to assign {quoted}"
     return f"it ran on the {quoted} of {source.cell.title}, not of {writer.title}"
 

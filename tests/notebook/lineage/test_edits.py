@@ -72,6 +72,20 @@ def test_the_cells_to_run_after_a_new_filter_above_a_change_give_the_result_of_r
     assert (cells.shell.user_ns["size"], cells.plain("%mpreg graph")[:15]) == (2, "5 cells: 5 done")
 
 
+def test_a_cell_may_cease_to_assign_a_name_that_a_deleted_cell_has_missed(cells):
+    run_all(cells, [LOAD, "other = 1", COUNT, "%%mpreg --assign\ndouble = 2 * size;"])
+    cells.plain(FILTER.format(1), "c1")
+    assert box(cells, "size").endswith("has begun to assign rows)")
+    lineage = cell_names(cells.shell.user_ns).lineage
+    lineage.forget([each.number for each in lineage._cells if "c2" in each.ids])
+
+    cells.plain("other = 1", "c1")
+
+    assert "outdated" in box(cells, "double")
+    cells.plain("%%mpreg --assign\ndouble = 2 * size;", "c3")
+    assert cells.shell.user_ns["double"] == 10
+
+
 def test_a_last_cell_that_has_run_on_its_own_result_gets_a_box(cells):
     run_all(cells, [LOAD, COUNT, "rows = rows * 2"])
 
