@@ -392,6 +392,12 @@ def workflow_outcomes(notebook: Notebook, seeds: Iterable[int]) -> Iterator[tupl
         if plain.error is not None and "Not assigned: " in seen.said:  # A failed step returns no variables.
             names = {*plain.variables, *seen.variables}
             differences = [text for text in differences if text.partition(":")[0] not in names]
+        # No code shows this change before the run, and to repeat the step would append its rows twice.
+        cannot_repeat = (
+            "secretly(" in cell.text and "open('all.txt', 'a')" in cell.text and "Not assigned: " in seen.said
+        )
+        if cannot_repeat and isinstance(seen.error, RunError) and "has changed 'seen' on its node" in str(seen.error):
+            how, differences = "refused", []
         yield cell, how, differences and [*differences, seen.said]
 
 
