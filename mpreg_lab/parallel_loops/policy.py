@@ -85,7 +85,7 @@ class Bottleneck(Enum):
     PROCESSORS = auto()
     ITERATIONS = auto()  # Their overhead.
     VARIABLES = auto()  # Sending and checking them.
-    IMPORTS = auto()  # Those of the nodes.
+    IMPORTS = auto()  # Each node must first import a framework such as PyTorch.
 
 
 @dataclass(frozen=True)
