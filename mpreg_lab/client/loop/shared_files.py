@@ -27,7 +27,7 @@ _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
 _TESTS = frozenset(("exists", "is_file", "isfile"))
 _MAPS = frozenset(("memmap", "open_memmap"))
-_MOVES = frozenset(("rename", "replace", "move"))
+_MOVES = ("os", "rename"), ("os", "replace"), ("shutil", "move")
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
 _OF_THREAD = frozenset(("get_ident", "get_native_id", "current_thread"))
 _OF_PROCESS = frozenset(("getpid", "current_process"))
@@ -116,8 +116,9 @@ class SharedFiles:
     @cached_property
     def _makes_map(self) -> bool:
         """Whether the code makes a memory map in its final place. That erases the parts which others have filled."""
-        has_mode = any("w+" in mentions(code).texts for code in self._code)
-        return has_mode and not _MAPS.isdisjoint(self._names) and _MOVES.isdisjoint(self._names)
+        found = list(map(mentions, self._code))
+        moves = any((name,) in each.variables.get(module, ()) for each in found for module, name in _MOVES)
+        return any("w+" in each.texts for each in found) and not _MAPS.isdisjoint(self._names) and not moves
 
     @cached_property
     def _names(self) -> set[str]:

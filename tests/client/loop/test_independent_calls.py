@@ -100,6 +100,11 @@ def read_new_map(number):
         np.arange(2.0).tofile(f"{FOLDER}/new {number}")
         os.replace(f"{FOLDER}/new {number}", FOLDER + "/map")
     return np.memmap(FOLDER + "/map", "f8", "r")[number]
+def move_new_map(number):
+    if not Path(FOLDER, "map").exists() or number == 1:
+        np.memmap(f"{FOLDER}/new {number}", "f8", "w+", shape=2)[:] = 0, 1
+        os.replace(f"{FOLDER}/new {number}", FOLDER + "/map")
+    return np.memmap(FOLDER + "/map", "f8", "r")[number]
 def replace_map(number):
     rows = np.load(FOLDER + "/rows.npy", mmap_mode="r+")
     rows[:] = rows + 1
@@ -115,7 +120,7 @@ def mapped_scratch(number):
 def fill_new_map(number):
     is_new = not Path(FOLDER, "map").exists() or number == 1  # as if both had looked at once
     while number and not os.access(FOLDER + "/filled", os.F_OK): pass  # A write to a truncated map ends the process.
-    np.memmap(FOLDER + "/map", mode="w+" if is_new else "r+", shape=2)[number] = 1
+    np.memmap(FOLDER + "/map", mode="w+" if is_new else "r+", shape=2)[number] = int("1,".replace(",", ""))
     os.makedirs(FOLDER + "/filled", exist_ok=True)
 def download(number):
     path = Path(FOLDER, "download")
@@ -288,8 +293,9 @@ def test_calls_that_each_make_a_missing_memory_map_raise(cluster, names):
         list(cluster.map(names["fill_new_map"], range(2)))
 
 
-def test_calls_may_each_make_a_missing_file_that_they_map_to_read_it(cluster, names):
-    assert list(cluster.map(names["read_new_map"], range(2))) == [0, 1]
+@pytest.mark.parametrize("function", ["read_new_map", "move_new_map"])
+def test_calls_may_each_make_a_missing_file_that_they_map_to_read_it(cluster, names, function):
+    assert list(cluster.map(names[function], range(2))) == [0, 1]
 
 
 def test_each_process_may_have_a_scratch_file(cluster, names):
