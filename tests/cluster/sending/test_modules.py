@@ -288,9 +288,10 @@ def test_a_connection_of_a_module_is_one_warning(cluster, write):
 
 
 SHOP = """
-import sqlite3, threading, types
+import os, sqlite3, threading, types
 def connect(path):
-    db = sqlite3.connect(path, check_same_thread=False, **dict(autocommit=False) if "open" in str(path) else dict())
+    options = dict(autocommit=False) if os.path.basename(path) == "open.db" else dict()
+    db = sqlite3.connect(path, check_same_thread=False, **options)
     db.row_factory = lambda cursor, row: dict(zip([each[0] for each in cursor.description], row))
     db.executescript("create table if not exists t as select 1 as n; create temp table chosen(n)")
     db.commit()
