@@ -52,6 +52,7 @@ from mpreg_lab.transport.tls import TlsLike
 from mpreg_lab.types import FunctionName, NodeName, RunId, Secret, StepName
 from mpreg_lab.values.copies.copying import SubmittedMemo, copied_arguments
 from mpreg_lab.values.items import payload_of
+from mpreg_lab.values.packing.module_state import Place
 from mpreg_lab.values.payload import CannotTravelError, Payload
 from mpreg_lab.workflow.model import Keep, Step, Workflow, references
 from mpreg_lab.workflow.plan import Plan, shape_of, validate, with_sent_functions
@@ -66,6 +67,7 @@ from .blocking import wait_async
 from .captured import note_sent, sent_before, thread_limits
 from .history import Runs
 from .library_check import LibraryCheck
+from .module_check import ModuleCheck
 from .placement import Placements
 from .reconnection import FIRST_PAUSE_S, Dialer, pauses
 from .runs.rows import RowRun
@@ -114,6 +116,7 @@ class AsyncClient:
         """None: the nodes are no processes that this program has started."""
         self._sent_libraries: set[str] = set()
         self._libraries = LibraryCheck(partial(getattr, self._address, "nodes"))
+        self._modules = ModuleCheck(self._libraries.nodes)
         self._placements = Placements()
         self._bare_context: CallerContext | None = None
         self._call_directly: Callable[[Step, bool], SingleCall | None] | None = None
@@ -258,6 +261,8 @@ class AsyncClient:
         if (objects := sent_before(context, steps)) is not None:
             return objects
         if self._functions is not None and not self._functions.is_current(steps, uses_earlier=uses_earlier):
+            return None
+        if not self._modules.is_current(steps):
             return None
         if not self._libraries.is_current(steps):
             if waits:
@@ -666,11 +671,14 @@ class AsyncClient:
         """
         await _within(timeout_s, self._session.wait_for_link())
         objects = sent_before(context, workflow.steps)
+        is_new = objects is None
         if objects is None:
             functions = self._functions
             objects = {} if functions is None else await functions.refresh(workflow, self, uses_earlier=uses_earlier)
-            note_sent(context, workflow.steps, objects)
         await _within(timeout_s, self._connect_patiently(workflow))
+        if is_new:
+            await _within(timeout_s, self._modules.compare(workflow.steps, objects, self._forms_on))
+            note_sent(context, workflow.steps, objects)
         if not self._libraries.is_current(workflow.steps, objects.get):
             await self._libraries.compare(self._versions_on)
         return objects
@@ -683,6 +691,17 @@ class AsyncClient:
             return {}
         reply = await peer.request(ListVersions(peer.next_u(), libraries, nodes))
         return reply.versions if isinstance(reply, VersionsListed) else {}
+
+    async def _forms_on(
+        self, places: tuple[Place, ...], nodes: tuple[NodeName, ...]
+    ) -> Mapping[NodeName, Sequence[Sequence[str] | None]]:
+        peer = self._session.peer
+        if peer is None:
+            raise ConnectionLostError("the connection to the cluster has ended")
+        if not peer.connection.trusted:  # Without the token, no function is sent.
+            return {}
+        reply: VersionsListed = await peer.request(ListVersions(peer.next_u(), (), nodes, places))
+        return reply.forms
 
     async def _connect_patiently(self, workflow: Workflow) -> None:
         tries = min(step.retries for step in workflow.steps)

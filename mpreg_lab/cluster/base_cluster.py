@@ -217,7 +217,7 @@ class BaseCluster(Verbs):
             functions=self._registry,
         )
         self._aio._placements = self._registry.placements
-        self._aio._libraries.nodes = partial(getattr, self._launcher, "joined")
+        self._aio._libraries.nodes = self._aio._modules.nodes = partial(getattr, self._launcher, "joined")
         self._launcher.run_observers.append(partial(add_other_run, self._other_runs, self._aio.has_id))
 
     @property

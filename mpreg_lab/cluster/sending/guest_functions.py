@@ -9,7 +9,6 @@ import inspect
 import sys
 import weakref
 from collections.abc import Iterable, Mapping, Sequence
-from types import ModuleType
 
 from msgspec.structs import replace
 
@@ -22,9 +21,7 @@ from mpreg_lab.support.user_warnings import user_line
 from mpreg_lab.support.weak_set import WeakSet
 from mpreg_lab.types import FunctionName
 from mpreg_lab.values.comparing.code_digest import code_digest, code_in, module_in
-from mpreg_lab.values.comparing.fingerprint import only_references
-from mpreg_lab.values.comparing.parts import parts_of
-from mpreg_lab.values.inspection.libraries import module_of, own_modules
+from mpreg_lab.values.inspection.libraries import module_of
 from mpreg_lab.values.payload import Payload
 from mpreg_lab.values.unpickling import PYTHON
 from mpreg_lab.workflow.model import Step, Workflow
@@ -57,8 +54,6 @@ class GuestFunctions:
         )
         self._of_cluster: set[FunctionName] = set()
         """The names that both have, and for which the last step has called the function of the cluster."""
-        self._examined: dict[FunctionName, int] = {}
-        self._named_modules: set[str] = set()
 
     async def place(self, name: FunctionName, placed: Registration) -> None:
         """Give a function a name and a placement for the steps of this program."""
@@ -122,7 +117,6 @@ class GuestFunctions:
                 continue  # Its nodes are gone, which the error says. Python's function is no substitute.
             elif can_send:
                 self._of_cluster.discard(name)
-                self._warn_of_modules(name, function)
                 placed = self.placed.get(name)
                 sent[name] = function if placed is None else PlacedFunction(function, placed.resources)
             else:
@@ -144,20 +138,6 @@ class GuestFunctions:
     def _may_mean_theirs(self, name: FunctionName, function: Function) -> bool:
         """Whether the name can stand for a function of the cluster, because the notebook has not written this one."""
         return name not in self.placed and not _is_written_here(function)
-
-    def _warn_of_modules(self, name: FunctionName, function: Function) -> None:
-        """Say once that a module of the user is not sent with a function. The nodes can have another version of it."""
-        if self._examined.get(name) == id(function):
-            return
-        self._examined[name] = id(function)
-        used = parts_of(function, only_references).references
-        modules = {each.__name__ if type(each) is ModuleType else module_of(each) for each in (function, *used)}
-        for module in sorted(modules.intersection(own_modules()) - self._named_modules):
-            self._named_modules.add(module)
-            user_line().warn(
-                f"{name}() uses your module {module!r}, which is not sent to a connected cluster. The nodes import "
-                "it themselves, and do not see later edits. To send the code, define it in a cell"
-            )
 
 
 def offers_of(members: Iterable[Member]) -> Mapping[FunctionName, Sequence[FunctionInfo]]:

@@ -1,15 +1,19 @@
-"""Tell a client which versions of libraries the nodes have."""
+"""Tell a client which versions of libraries, and of the user's modules, the nodes have."""
 
 from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
 
+from msgspec.structs import replace
+
 from mpreg_lab import runtime
 from mpreg_lab.errors import MpregError
+from mpreg_lab.node.execution.module_copies import modules
 from mpreg_lab.protocol.messages import ListVersions, VersionsListed
 from mpreg_lab.types import NodeName
 from mpreg_lab.values.inspection.distributions import requirements_for
+from mpreg_lab.values.packing.module_state import Place
 
 from .cluster_peers import ClusterPeers
 
@@ -17,15 +21,19 @@ from .cluster_peers import ClusterPeers
 async def list_versions(message: ListVersions, peers: ClusterPeers) -> VersionsListed:
     """Ask each node that a request names. Those that are lost or execute no steps are left out."""
     found: dict[NodeName, dict[str, str]] = {}
+    forms: dict[NodeName, list[list[str] | None]] = {}
 
     async def ask(node: NodeName) -> None:
         if node == peers.itself.name:
             found[node] = await asyncio.to_thread(lambda: {name: requirements_for(name) for name in message.libraries})
+            if message.places:
+                forms[node] = await asyncio.to_thread(modules.forms, map(Place._make, message.places))
             return
         with suppress(MpregError):
-            reply = await peers.ask(node, ListVersions(runtime.token_hex(8), message.libraries, (node,)))
+            reply = await peers.ask(node, replace(message, u=runtime.token_hex(8), nodes=(node,)))
             if isinstance(reply, VersionsListed):
                 found.update(reply.versions)
+                forms.update(reply.forms)
 
     await asyncio.gather(*[ask(member.name) for member in peers.own_members if member.name in message.nodes])
-    return VersionsListed(message.u, dict(sorted(found.items())))
+    return VersionsListed(message.u, dict(sorted(found.items())), forms)
