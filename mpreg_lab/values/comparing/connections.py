@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import zlib
-from contextlib import closing
-from pathlib import Path
+from contextlib import closing, suppress
 from typing import TYPE_CHECKING
 
 from .fingerprint import with_objects
@@ -37,14 +35,25 @@ def _state_of(connection: Connection) -> str:
             paths = list(files.values())
             if not paths[0]:
                 state.append(cursor.execute("PRAGMA schema_version").fetchone())
-            if not all(paths) or _has_uncommitted_rows(connection, paths[0]):  # Only this connection has them.
+            if not all(paths) or _has_uncommitted_rows(connection):  # Only this connection has them.
                 state.append(connection.total_changes)
             return repr((paths, state))
     except sqlite3.Error:  # It is closed, or belongs to another thread.
         return ""
 
 
-def _has_uncommitted_rows(connection: Connection, path: str | bytes) -> bool:
-    # With `autocommit=False`, a transaction is always open, and only its journal shows that it has written.
-    is_always_open = connection.autocommit is False
-    return connection.in_transaction and (not is_always_open or Path(f"{os.fsdecode(path)}-journal").exists())
+def _has_uncommitted_rows(connection: Connection) -> bool:
+    import sqlite3
+
+    if connection.autocommit is not False:
+        return connection.in_transaction
+    # A transaction is always open. Python only shows that it has written through a backup, which SQLite then refuses.
+    statuses = []
+
+    def stop(status: int, *_: int) -> None:
+        statuses.append(status)
+        raise StopIteration
+
+    with closing(sqlite3.connect(":memory:")) as copy, suppress(StopIteration):
+        connection.backup(copy, pages=1, progress=stop)
+    return sqlite3.SQLITE_BUSY in statuses

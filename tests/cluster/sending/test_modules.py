@@ -290,8 +290,9 @@ def test_a_connection_of_a_module_is_one_warning(cluster, write):
 SHOP = """
 import os, sqlite3, threading, types
 def connect(path):
-    options = dict(autocommit=False) if os.path.basename(path) == "open.db" else dict()
-    db = sqlite3.connect(path, check_same_thread=False, **options)
+    name, db = os.path.basename(path), sqlite3.connect(path, check_same_thread=False)
+    if name == "wal.db": db.execute("pragma journal_mode=wal")
+    if name in ("open.db", "wal.db"): db.autocommit = False
     db.row_factory = lambda cursor, row: dict(zip([each[0] for each in cursor.description], row))
     db.executescript("create table if not exists t as select 1 as n; create temp table chosen(n)")
     db.commit()
@@ -315,6 +316,8 @@ def total():
         ("shop.db", "store.db.executescript('insert into chosen values (2)')", None),
         ("open.db", "store.db.execute('insert into t values (2)')", None),
         ("open.db", "store.db.execute('insert into t values (2)'); store.db.commit()", 3),
+        ("wal.db", "store.db.execute('insert into t values (2)')", None),
+        ("wal.db", "store.db.execute('insert into t values (2)'); store.db.commit()", 3),
         ("shop.db", "store.db.close(); store.db = connect(FOLDER / 'other.db')", None),
     ],
 )
