@@ -64,6 +64,13 @@ from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, Wait, ar
 from .uses import uses_of
 
 Scope = Mapping[str, Any]
+_READ_ALL_ITEMS = frozenset(
+    (
+        *("sum", "min", "max", "sorted", "list", "tuple", "set", "frozenset", "dict"),
+        *("Counter", "fsum", "prod", "mean", "fmean", "median", "concat", "DataFrame", "Series"),
+    )
+)
+"""Functions for which a list of the items is as good as a generator."""
 
 
 class Cell:
@@ -201,9 +208,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         if call in effects.with_formulas:
             return True
         for each in (*call.args, *(keyword.value for keyword in call.keywords)):
-            if isinstance(each, ast.GeneratorExp) and (
-                not statement.uses_result(each) or ast.unparse(call.func) == "next"
-            ):
+            if isinstance(each, ast.GeneratorExp) and not statement.uses_result(each):
                 return True
             if each in effects.local or (
                 statement.uses_result(each) and not isinstance(each, ast.BinOp) and is_misread(each)
@@ -226,11 +231,20 @@ def _has_invalid_step(part: ast.AST, statement: Statement) -> bool:
             return False
         case ast.Call(func) if statement.uses_result(func) and ast.unparse(func) not in statement.written.by_name:
             return True
-        case ast.Call(ast.Name("next"), [ast.GeneratorExp() as items, *_]) if statement.uses_result(items):
-            return True  # Its step would get a list.
+        case ast.Call() if _may_stop_early(part, statement):
+            return True  # Its step would get a list of all items.
+        case ast.Attribute(value, name) if isinstance(root := root_of(value), ast.Name) and statement.uses_result(root):
+            return name.startswith("_") or _has_invalid_step(value, statement)  # A reference has no private fields.
         case ast.Call() | ast.keyword() | ast.Starred() | ast.List() | ast.Tuple() | ast.Dict():
             return any(_has_invalid_step(each, statement) for each in ast.iter_child_nodes(part))
     return False
+
+
+def _may_stop_early(call: ast.Call, statement: Statement) -> bool:
+    """Whether a call gets a generator over a result, and is not known to read all of it."""
+    arguments = (*call.args, *(keyword.value for keyword in call.keywords))
+    has_generator = any(isinstance(each, ast.GeneratorExp) and statement.uses_result(each) for each in arguments)
+    return has_generator and ast.unparse(call.func).rpartition(".")[2] not in _READ_ALL_ITEMS
 
 
 def _is_named_call(call: ast.expr, statement: Statement) -> bool:

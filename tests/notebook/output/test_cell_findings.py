@@ -131,6 +131,26 @@ def test_a_list_of_arguments_can_call_the_result_of_a_step(notebook, value):
     assert run(notebook, "w, t") == (plain["w"], plain["t"])
 
 
+@pytest.mark.parametrize(
+    "value",
+    [
+        *("any(loud(n) > 1 for n in a)", "dict(x=[all(1 / (2 - n) < 0 for n in a)])", "head(loud(n) for n in a)"),
+        *("dict(x=[list(itertools.islice((1 / (2 - n) for n in a), 2))])", "sum(loud(n) for n in a)"),
+        *("dict(x=[a.__class__.__name__])", "dict(x={'n': len(a.__class__.__name__)})"),
+    ],
+)
+def test_a_step_reads_a_generator_and_a_private_attribute_as_python_does(notebook, value):
+    run(
+        notebook, "import itertools\nhead = lambda items: next(items)\ndef loud(n):\n    print('item', n)\n    return n"
+    )
+    lines = f"a = load()\nw = {value}"
+    with capture_output() as plain:
+        notebook.run_cell(f"{lines}\nexpected = w\ndel a, w").raise_error()
+
+    assert [line for line in said(notebook, lines, "--always") if line.startswith("item")] == plain.stdout.splitlines()
+    assert run(notebook, "w == expected")
+
+
 def test_the_calls_in_a_dict_of_arguments_are_steps_beside_a_private_attribute(notebook):
     said(notebook, "a = load()\nw = wrap({'kind': type(a).__name__, 'n': count(a)})", "--always -o last")
 
