@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 from functools import cached_property
 from pathlib import PurePath
-from types import CodeType, FunctionType
+from types import FunctionType
 from typing import Any
 
 from mpreg_lab.client.runs.code_versions import parts_without_data
@@ -26,8 +26,6 @@ from mpreg_lab.workflow.steps.output_codec import find
 _MOST_PATHS = 100_000
 """An endless map forgets its files at this number. A shared one is soon seen again."""
 _TESTS = frozenset(("exists", "is_file", "isfile"))
-_MAPS = frozenset(("memmap", "open_memmap"))
-_MOVES = ("os", "rename"), ("os", "replace"), ("shutil", "move")
 _LOCKS = re.compile(r"flock|lockf|\w*Lock|(\w+_)?(lock|LOCK)|filelock|portalocker")
 _OF_THREAD = frozenset(("get_ident", "get_native_id", "current_thread"))
 _OF_PROCESS = frozenset(("getpid", "current_process"))
@@ -95,7 +93,9 @@ class SharedFiles:
         self.has_race = True
         if self._slots == 1 or Effect.LOGGED in use.effects or any(map(_LOCKS.fullmatch, self._names)):
             return False
-        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= (1 if self._makes_map else self._slots)
+        # A second call that makes a memory map erases the part that the first has filled.
+        most_writers = 1 if Effect.MADE in use.effects else self._slots
+        is_made_once = use.effects <= _OF_MAKING and len(use.writers) <= most_writers
         return not is_made_once or _TESTS.isdisjoint(self._names)
 
     def _belongs_to_slot(self, path: str, use: _Use) -> bool:
@@ -114,20 +114,9 @@ class SharedFiles:
         return sum(member.slots for member in self._members())
 
     @cached_property
-    def _makes_map(self) -> bool:
-        """Whether the code makes a memory map in its final place. That erases the parts which others have filled."""
-        found = list(map(mentions, self._code))
-        moves = any((name,) in each.variables.get(module, ()) for each in found for module, name in _MOVES)
-        return any("w+" in each.texts for each in found) and not _MAPS.isdisjoint(self._names) and not moves
-
-    @cached_property
     def _names(self) -> set[str]:
-        return {name for code in self._code for name in mentions(code).names}
-
-    @cached_property
-    def _code(self) -> list[CodeType]:
         try:
             references = parts_without_data(self._function).references
         except Exception:  # noqa: BLE001  # It reads objects of the user.
-            return []
-        return [each.__code__ for each in references if type(each) is FunctionType]
+            return set()
+        return {name for each in references if type(each) is FunctionType for name in mentions(each.__code__).names}

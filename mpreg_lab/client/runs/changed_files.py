@@ -44,7 +44,7 @@ _LONGEST_PATH = 1000
 _BETWEEN_PIECES = re.compile(r"[/\\]|\{[^{}]*\}|%\d*[sd]")
 _WIDTH = re.compile(r"0\d")
 """In `f"{n:02}.csv"`, the constant "02" is no part of the name."""
-_WRITING_MODE = re.compile(r"[wa][bt+]*|x[bt+]+|rb?\+b?")
+_WRITING_MODE = re.compile(r"[wa][bt+]*|x[bt+]+|rb?\+b?|(read)?write")
 _ATTRIBUTES = ("LOAD_ATTR", "LOAD_METHOD", "IMPORT_FROM")
 _WRITERS = (catalog.writes_file, catalog.writes_given_file, catalog.exports_file, catalog.exports_to_given_file)
 _OF_OS = frozenset(("remove", "rename", "replace", "truncate", "O_WRONLY", "O_RDWR"))
@@ -147,16 +147,21 @@ def may_change_files(function: Any) -> bool:
         parts = parts_without_data(function.code[0] if isinstance(function, StandIn) else function)
     except Exception:  # noqa: BLE001  # It reads objects of the user.
         return True
-    codes = [each.__code__ for each in parts.references if type(each) is FunctionType]
-    has_name = function is not None and not codes and _changes_files(name_of(function))
-    return has_name or any(map(_may_change_files, codes))
+    functions = [each for each in parts.references if type(each) is FunctionType]
+    if function is not None and not functions and _changes_files(name_of(function)):
+        return True
+    # The mode can be a variable, a default, or an argument of a helper.
+    texts = [text for each in functions for text in (*mentions(each.__code__).texts, *(each.__defaults__ or ()))]
+    texts += [part.value for part in parts.found]
+    has_mode = any(type(text) is str and _WRITING_MODE.fullmatch(text) for text in texts)
+    return any(_may_change_files(each.__code__, has_mode) for each in functions)
 
 
 @lru_cache(1024)
-def _may_change_files(code: CodeType) -> bool:
+def _may_change_files(code: CodeType, has_writing_mode: bool) -> bool:
     found = mentions(code)
     opens = any(conventions.opens_file(name) or catalog.may_write(name) for name in found.names)
-    if (opens or "mmap_mode" in found.texts) and any(map(_WRITING_MODE.fullmatch, found.texts)):
+    if (opens or "mmap_mode" in found.texts) and has_writing_mode:
         return True
     return any(map(_changes_files, found.names)) or ("os" in found.names and not _OF_OS.isdisjoint(found.names))
 

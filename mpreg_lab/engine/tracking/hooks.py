@@ -30,7 +30,7 @@ from mpreg_lab.system import after_fork, paths
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import is_library
 
-from .memory_maps import may_fill_own_part
+from .memory_maps import may_fill_own_part, opens_map
 from .observer import Observer
 from .states import working_directory
 
@@ -419,6 +419,8 @@ def _on_open(ledger: Observer, origin: Origin, file: Any, mode: object, flags: i
         ledger.map(path, own=own)
     elif access:
         ledger.change(path, Effect.APPENDED if is_append else Effect.REPLACED, own=own)
+        if opens_map(origin.frame):
+            ledger.map(path, own=own)
 
 
 def _may_seek(frame: FrameType | None) -> bool:

@@ -14,9 +14,14 @@ from mpreg_lab.values.inspection.bytecode import Instruction, instructions
 from mpreg_lab.values.inspection.libraries import is_library
 
 
+def opens_map(frame: FrameType | None) -> bool:
+    """Whether a frame opens the file of a memory map."""
+    return frame is not None and frame.f_code.co_qualname == "memmap.__new__"
+
+
 def may_fill_own_part(frame: FrameType | None) -> bool:
     """Whether a frame opens a memory map, and its caller does not write at a place that is the same in each call."""
-    if frame is None or frame.f_code.co_qualname != "memmap.__new__":
+    if not opens_map(frame):
         return False
     while frame is not None and is_library(str(frame.f_globals.get("__name__"))):
         frame = frame.f_back

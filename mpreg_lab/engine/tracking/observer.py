@@ -160,7 +160,7 @@ class Observer:
         self.change(path, Effect.APPENDED, own=own)
 
     def map(self, path: str, *, own: bool = False) -> None:
-        """Note that `numpy.memmap` has opened an existing file, to change it in place."""
+        """Note that `numpy.memmap` has opened a file, to change it in place."""
         self.change(path, own=own)
 
     def touch(self, path: str, *, own: bool = False) -> None:

@@ -50,6 +50,7 @@ class StepFiles(Observer):
         self._shares_maps = SHARED_MAPS in watched
         self._named = [each.removeprefix(STAMP) for each in watched if each.startswith(STAMP)][:_MOST_FILES]
         self._stamps: dict[tuple[str, str], Version] = {}
+        self._made_maps: set[str] = set()
 
     def watching(self) -> AbstractContextManager[None]:
         """Return the context of one call."""
@@ -66,6 +67,8 @@ class StepFiles(Observer):
         if (effects := self.take()) is not None:
             files += [(path, Effect.READ) for path in (*effects.read, *effects.listed)]
             files += [(path, effect) for path, effect in effects.changed.items() if effect is not Effect.MADE]
+        files += [(path, Effect.MADE) for path in sorted(self._made_maps)]
+        self._made_maps.clear()
         stamped = [StampedFile(text, path, version_of(path) != stamp) for (text, path), stamp in self._stamps.items()]
         self._stamps.clear()
         return Findings(files=tuple(files), stamped=tuple(stamped)) if files or stamped else None
@@ -81,6 +84,8 @@ class StepFiles(Observer):
     def map(self, path: str, *, own: bool = False) -> None:
         if not self._shares_maps:
             super().map(path, own=own)
+        elif (name := self._path(path, own=own)) in self._changed:
+            self._made_maps.add(name)
 
     def knows_all_about(self, path: str) -> bool:
         return False

@@ -120,8 +120,31 @@ def mapped_scratch(number):
 def fill_new_map(number):
     is_new = not Path(FOLDER, "map").exists() or number == 1  # as if both had looked at once
     while number and not os.access(FOLDER + "/filled", os.F_OK): pass  # A write to a truncated map ends the process.
-    np.memmap(FOLDER + "/map", mode="w+" if is_new else "r+", shape=2)[number] = int("1,".replace(",", ""))
+    np.memmap(FOLDER + "/map", mode="w+" if is_new else "r+", shape=2)[number] = 1
     os.makedirs(FOLDER + "/filled", exist_ok=True)
+CREATE, UPDATE = "w+", "r+"
+def fill_made_map(make, number):
+    is_new = not Path(FOLDER, "map").exists() or number == 1
+    while number and not os.access(FOLDER + "/filled", os.F_OK): pass
+    if is_new: make(FOLDER + "/map", number)
+    np.memmap(FOLDER + "/map", mode=UPDATE)[number] = 1
+    os.makedirs(FOLDER + "/filled", exist_ok=True)
+def fill_with_named_modes(number):
+    is_new = not Path(FOLDER, "map").exists() or number == 1
+    while number and not Path(FOLDER, "map").exists(): pass
+    np.memmap(FOLDER + "/map", mode=CREATE if is_new else UPDATE, shape=2)
+def write_zeros(path, number):
+    np.zeros(2, "u1").tofile(path)
+def move_zeros(path, number):
+    np.memmap(f"{path}{number}", mode="w+", shape=2)
+    os.replace(f"{path}{number}", path)
+def map_zeros(path, number):
+    np.memmap(path, mode=CREATE, shape=2)
+def rename_new_map(number):
+    if not Path(FOLDER, "map").exists() or number == 1:
+        np.memmap(f"{FOLDER}/new {number}", "f8", "w+", shape=2)[:] = 0, 1
+        Path(f"{FOLDER}/new {number}").replace(FOLDER + "/map")
+    return np.memmap(FOLDER + "/map", "f8", "r")[number]
 def download(number):
     path = Path(FOLDER, "download")
     if not path.exists():
@@ -288,12 +311,19 @@ def test_calls_may_fill_one_memory_map(cluster, names, function, tmp_path):
     assert np.load(tmp_path / "rows.npy").tolist() == [*range(6)]
 
 
-def test_calls_that_each_make_a_missing_memory_map_raise(cluster, names):
+@pytest.mark.parametrize("function", ["fill_new_map", "fill_with_named_modes"])
+def test_calls_that_each_make_a_missing_memory_map_raise(cluster, names, function):
     with pytest.raises(RunError, match="changed 'map'"):
-        list(cluster.map(names["fill_new_map"], range(2)))
+        list(cluster.map(names[function], range(2)))
 
 
-@pytest.mark.parametrize("function", ["read_new_map", "move_new_map"])
+@pytest.mark.parametrize("make", ["write_zeros", "move_zeros", "map_zeros"])
+def test_calls_that_each_make_a_file_and_then_fill_a_part_of_it_raise(cluster, names, make):
+    with pytest.raises(RunError, match="changed 'map'"):
+        list(cluster.map(eval(f"lambda number: fill_made_map({make}, number)", names), range(2)))
+
+
+@pytest.mark.parametrize("function", ["read_new_map", "move_new_map", "rename_new_map"])
 def test_calls_may_each_make_a_missing_file_that_they_map_to_read_it(cluster, names, function):
     assert list(cluster.map(names[function], range(2))) == [0, 1]
 
