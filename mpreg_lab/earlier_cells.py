@@ -48,7 +48,7 @@ def texts_of(namespace: Mapping[str, Any]) -> list[str]:
     """Return the cells that have run with these variables, and the text of their script."""
     cells = namespace.get("In")
     listed = map(str, cells) if type(cells) is list else ()
-    return [*listed, *_unlisted_cells, source_of(namespace)]
+    return [*listed, *_unlisted_cells, _source_of(namespace)]
 
 
 def seeded_generators(namespace: Mapping[str, Any]) -> tuple[str, ...]:
@@ -67,7 +67,7 @@ def known_seeds(namespace: Mapping[str, Any]) -> set[str]:
         _earlier_texts.clear()
     while _earlier_modules:
         variables = vars(_earlier_modules.pop())
-        if "seed" in (source := source_of(variables)):
+        if "seed" in (source := _source_of(variables)):
             _seeded.update(seeded_in([source], variables, are_imported=True))
     return observed_seeds()
 
@@ -92,8 +92,7 @@ def _note_cell(info: Any) -> None:
         _unlisted_cells.add(info.raw_cell)
 
 
-def source_of(variables: Mapping[str, Any]) -> str:
-    """Return the text of the module or script with these variables. Empty: it has no file."""
+def _source_of(variables: Mapping[str, Any]) -> str:
     path = variables.get("__file__")
     return "".join(linecache.getlines(path)) if type(path) is str else ""
 

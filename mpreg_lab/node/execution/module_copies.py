@@ -24,8 +24,7 @@ from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import own_modules
 from mpreg_lab.values.packing.code_pickling import always_as_code, received_caches
 from mpreg_lab.values.packing.main_module import is_stand_in, stand_in_for
-from mpreg_lab.values.packing.module_forms import EMPTY, forms_at, is_empty
-from mpreg_lab.values.packing.module_state import Place, content_at, functions_in, places_in
+from mpreg_lab.values.packing.module_state import Place, content_at, places_in
 from mpreg_lab.values.stand_in import as_buffers
 from mpreg_lab.values.unpickling import Packed, loads
 
@@ -62,7 +61,6 @@ class ModuleCopies:
         """The digests before any step has run. What a module keeps for itself, such as a cache, is no difference."""
         self._live: dict[Place, str] = {}
         """The digests that this process computed then. A copy can have another one than its original."""
-        self._first_forms: dict[Place, list[str]] = {}
         self._library_settings = ""
         self._unset: set[Place] = set()
         self._settings: dict[Place, _Setting] = {}
@@ -95,30 +93,9 @@ class ModuleCopies:
             unset = [place for place in places if place in self._unset]
         return Differences(tuple(places), tuple(unset), tuple(dict.fromkeys(missing)))
 
-    def forms(self, places: Iterable[Place]) -> list[list[str] | None]:
-        """Describe places to a program that has not started this node. None: their module cannot be imported.
-
-        What steps have done to a place since the first request is no difference, so it keeps its forms of that time.
-        """
-        found: list[list[str] | None] = []
-        with self._lock:
-            importlib.invalidate_caches()  # The user may just have copied a file.
-            for place in places:
-                try:
-                    importlib.import_module(place.module)
-                except Exception, SystemExit:  # noqa: BLE001 - runs code of the user; the step reports it
-                    found.append(None)
-                    continue
-                now = []
-                with suppress(AttributeError, KeyError):
-                    now = forms_at(place) + [EMPTY] * is_empty(place.value())
-                found.append(now + self._first_forms.setdefault(place, now))
-        return found
-
     def assign(self, digests: Mapping[Place, str], packed: Packed) -> None:
         """Give places the values that they have in the notebook. If that fails, `compare` finds them again."""
         with self._lock:
-            self._first_forms.clear()
             try:
                 values = loads(packed, _writable)
                 assigned = [place for place, value in zip(digests, values, strict=True) if _assign_at(place, value)]
@@ -180,7 +157,7 @@ class ModuleCopies:
             for name in self._changed(own):
                 self._loaded_s[name] = runtime.time()
                 # Also those of other modules, which can hold instances of its earlier classes.
-                self._digests, self._settings, self._first_forms = {}, {}, {}
+                self._digests, self._settings = {}, {}
                 try:
                     importlib.reload(own[name])
                 except (Exception, SystemExit) as exc:  # noqa: BLE001 - runs code of the user
@@ -196,7 +173,7 @@ class ModuleCopies:
         value, variables = place.value(), vars(sys.modules[place.module])
         if place.kind or value is None or callable(value) or isinstance(value, ModuleType):
             return
-        used = [mentions(function.__code__) for function in functions_in(variables)]
+        used = [mentions(function.__code__) for function in _functions_in(variables)]
         if not any(place.attribute in names.assigned for names in used):
             is_data = type(value) in (dict, list) and is_plain(value) and fingerprint(value).effort < LARGE
             is_unused = is_data and value and not any(place.attribute in names.variables for names in used)
@@ -301,7 +278,7 @@ def _is_filled_later(place: Place) -> bool:
     value = place.value()
     if value is not None and (type(value) not in (dict, list, set) or value):
         return False
-    used = [mentions(function.__code__) for function in functions_in(vars(sys.modules[place.module]))]
+    used = [mentions(function.__code__) for function in _functions_in(vars(sys.modules[place.module]))]
     return any(
         place.attribute in (names.assigned if value is None and not place.kind else names.names) for names in used
     )
@@ -323,3 +300,16 @@ def _imports(module: str) -> bool:
         always_as_code(module)
         return False
     return not is_stand_in(found)
+
+
+def _functions_in(variables: dict[str, Any]) -> list[FunctionType]:
+    """Return the functions and methods that a module defines."""
+    values = [*variables.values()]
+    own = [kind for kind in values if isinstance(kind, type) and kind.__module__ == variables["__name__"]]
+    values += [member for kind in own for member in vars(kind).copy().values()]
+    values += [value.fget for value in values if type(value) is property]
+    values += [value.__func__ for value in values if type(value) in (staticmethod, classmethod)]
+    for value in values:
+        if callable(value) and not isinstance(value, type) and "__wrapped__" in getattr(value, "__dict__", ()):
+            values.append(value.__wrapped__)
+    return [value for value in values if type(value) is FunctionType and value.__globals__ is variables]

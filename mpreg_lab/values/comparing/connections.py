@@ -35,14 +35,14 @@ def _state_of(connection: Connection) -> str:
             paths = list(files.values())
             if not paths[0]:
                 state.append(cursor.execute("PRAGMA schema_version").fetchone())
-            if not all(paths) or _has_uncommitted_rows(connection):  # Only this connection has them.
-                state.append(connection.total_changes)
+            if not all(paths) or any(_has_uncommitted_rows(connection, name) for name in files):
+                state.append(connection.total_changes)  # Only this connection has these rows.
             return repr((paths, state))
     except sqlite3.Error:  # It is closed, or belongs to another thread.
         return ""
 
 
-def _has_uncommitted_rows(connection: Connection) -> bool:
+def _has_uncommitted_rows(connection: Connection, name: str) -> bool:
     import sqlite3
 
     if connection.autocommit is not False:
@@ -55,5 +55,5 @@ def _has_uncommitted_rows(connection: Connection) -> bool:
         raise StopIteration
 
     with closing(sqlite3.connect(":memory:")) as copy, suppress(StopIteration):
-        connection.backup(copy, pages=1, progress=stop)
+        connection.backup(copy, pages=1, progress=stop, name=name)
     return sqlite3.SQLITE_BUSY in statuses

@@ -141,19 +141,6 @@ def pack_variables(places: Collection[Place], differing: Collection[Place]) -> P
     return pack_by_value([place.value() for place in places], VariablePickler)
 
 
-def functions_in(variables: dict[str, Any]) -> list[FunctionType]:
-    """Return the functions and methods that a module defines."""
-    values = [*variables.values()]
-    own = [kind for kind in values if isinstance(kind, type) and kind.__module__ == variables["__name__"]]
-    values += [member for kind in own for member in vars(kind).copy().values()]
-    values += [value.fget for value in values if type(value) is property]
-    values += [value.__func__ for value in values if type(value) in (staticmethod, classmethod)]
-    for value in values:
-        if callable(value) and not isinstance(value, type) and "__wrapped__" in getattr(value, "__dict__", ()):
-            values.append(value.__wrapped__)
-    return [value for value in values if type(value) is FunctionType and value.__globals__ is variables]
-
-
 def _defining(place: Place) -> list[Place]:
     """Return the place of a definition. Nothing for an inherited method, or a name that `__getattr__` provides."""
     return [place] if place.attribute in vars(place.owner()) and type(place.value()) is not MethodType else []

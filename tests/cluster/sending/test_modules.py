@@ -338,6 +338,24 @@ def test_a_connection_of_a_module_has_the_rows_of_the_notebook_or_raises(
     shop.store.db.close()
 
 
+@pytest.mark.filterwarnings("ignore:.*has a sqlite3.Connection")
+def test_uncommitted_rows_of_an_attached_database_raise(cluster, write, tmp_path):
+    shop = write(
+        "import sqlite3\n"
+        f"db = sqlite3.connect({str(tmp_path / 'main.db')!r}, check_same_thread=False)\n"
+        f"db.execute('attach ? as other', [{str(tmp_path / 'other.db')!r}])\n"
+        "db.execute('create table if not exists other.t(n)')\ndb.autocommit = False\n"
+        "def count(): return len(db.execute('select * from t').fetchall())"
+    )
+    shop.db.execute("insert into t values (1)")
+
+    with pytest.raises(UnserialisableArgumentError, match=r"\.db has a sqlite3.Connection"):
+        cluster.submit(shop.count).result()
+    shop.db.commit()
+    assert cluster.submit(shop.count).result() == 1
+    shop.db.close()
+
+
 def test_variables_that_share_an_object_still_do_after_it_was_sent(cluster, write):
     shop = write(
         "import time, types\nMISSING = object()\nconfig = {'k': 1, 'loaded': time.time()}\n"
