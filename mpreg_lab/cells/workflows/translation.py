@@ -21,7 +21,7 @@ from mpreg_lab.cells.reading.process_uses import ProcessUse
 from mpreg_lab.cells.reading.scopes import free_names, names_in, root_of
 from mpreg_lab.cells.reading.trees import all_names, assignment, at, copied_tree, load
 from mpreg_lab.errors import NotationError
-from mpreg_lab.libraries import catalog
+from mpreg_lab.libraries import catalog, conventions
 from mpreg_lab.support.parsing import parse_expression
 from mpreg_lab.support.remarks import Advice, Note
 from mpreg_lab.types import StepName
@@ -64,13 +64,6 @@ from .syntax import ITEMS, Assignment, Kind, Line, PlainPython, Source, Wait, ar
 from .uses import uses_of
 
 Scope = Mapping[str, Any]
-_READ_ALL_ITEMS = frozenset(
-    (
-        *("sum", "min", "max", "sorted", "list", "tuple", "set", "frozenset", "dict"),
-        *("Counter", "fsum", "prod", "mean", "fmean", "median", "concat", "DataFrame", "Series"),
-    )
-)
-"""Functions for which a list of the items is as good as a generator."""
 
 
 class Cell:
@@ -244,7 +237,7 @@ def _may_stop_early(call: ast.Call, statement: Statement) -> bool:
     """Whether a call gets a generator over a result, and is not known to read all of it."""
     arguments = (*call.args, *(keyword.value for keyword in call.keywords))
     has_generator = any(isinstance(each, ast.GeneratorExp) and statement.uses_result(each) for each in arguments)
-    return has_generator and ast.unparse(call.func).rpartition(".")[2] not in _READ_ALL_ITEMS
+    return has_generator and not conventions.reads_all(ast.unparse(call.func).rpartition(".")[2])
 
 
 def _is_named_call(call: ast.expr, statement: Statement) -> bool:
