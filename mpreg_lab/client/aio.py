@@ -677,7 +677,7 @@ class AsyncClient:
             objects = {} if functions is None else await functions.refresh(workflow, self, uses_earlier=uses_earlier)
         await _within(timeout_s, self._connect_patiently(workflow))
         if is_new:
-            await _within(timeout_s, self._modules.compare(workflow.steps, objects, self._forms_on))
+            await _within(timeout_s, self._modules.compare(workflow.steps, objects, self._modules_on))
             note_sent(context, workflow.steps, objects)
         if not self._libraries.is_current(workflow.steps, objects.get):
             await self._libraries.compare(self._versions_on)
@@ -692,16 +692,16 @@ class AsyncClient:
         reply = await peer.request(ListVersions(peer.next_u(), libraries, nodes))
         return reply.versions if isinstance(reply, VersionsListed) else {}
 
-    async def _forms_on(
-        self, places: tuple[Place, ...], nodes: tuple[NodeName, ...]
-    ) -> Mapping[NodeName, Sequence[Sequence[str] | None]]:
+    async def _modules_on(
+        self, nodes: tuple[NodeName, ...], modules: tuple[str, ...], places: tuple[Place, ...]
+    ) -> VersionsListed:
         peer = self._session.peer
         if peer is None:
             raise ConnectionLostError("the connection to the cluster has ended")
         if not peer.connection.trusted:  # Without the token, no function is sent.
-            return {}
-        reply: VersionsListed = await peer.request(ListVersions(peer.next_u(), (), nodes, places))
-        return reply.forms
+            return VersionsListed("")
+        reply: VersionsListed = await peer.request(ListVersions(peer.next_u(), (), nodes, modules, places))
+        return reply
 
     async def _connect_patiently(self, workflow: Workflow) -> None:
         tries = min(step.retries for step in workflow.steps)

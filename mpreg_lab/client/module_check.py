@@ -1,31 +1,50 @@
 """Raises if nodes that another program has started have other modules of the user than this process.
 
 Such nodes import the modules themselves. They serve other programs too, so they do not get the notebook's values.
+If a file differs, all places that the work uses are compared. Otherwise, only those that may have been changed are.
 """
 
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from typing import Any
+from types import FunctionType
+from typing import Any, NamedTuple
 
 from mpreg_lab.errors import UnserialisableArgumentError
-from mpreg_lab.protocol.messages import Member
+from mpreg_lab.protocol.messages import Member, VersionsListed
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadOnce, only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.snapshots import Snapshots
-from mpreg_lab.values.inspection.libraries import own_modules
-from mpreg_lab.values.packing.module_forms import EMPTY, forms_at
-from mpreg_lab.values.packing.module_state import Place, places_in
+from mpreg_lab.values.inspection.bytecode import mentions
+from mpreg_lab.values.inspection.libraries import own_modules, would_be_library
+from mpreg_lab.values.packing.module_state import Place, content_at, places_in
+from mpreg_lab.values.packing.module_versions import PROCESS, digests_of_files
 from mpreg_lab.values.unpickling import PYTHON
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.resources import covers
 
-from .lazy_variables import is_filled_by
+from .module_changes import comparable
 
-Ask = Callable[[tuple[Place, ...], tuple[NodeName, ...]], Awaitable[Mapping[NodeName, Sequence[Sequence[str] | None]]]]
-"""Returns the forms of some places on some nodes. None: a node cannot import the module."""
+Ask = Callable[[tuple[NodeName, ...], tuple[str, ...], tuple[Place, ...]], Awaitable[VersionsListed]]
+"""Asks some nodes for the digests of some modules and places."""
 _Node = tuple[NodeName, int]
+_MANY_ITEMS = 1000
+
+
+class _Use(NamedTuple):
+    """What some steps use of the user's modules, and the nodes that can run them.
+
+    Attributes:
+        files: The digests of all these modules here.
+        unloaded: Those that a function imports, and that this process has not imported yet.
+    """
+
+    nodes: list[_Node]
+    places: list[Place]
+    functions: set[str]
+    files: dict[str, str]
+    unloaded: set[str]
 
 
 class ModuleCheck:
@@ -37,13 +56,17 @@ class ModuleCheck:
 
     def __init__(self, nodes: Callable[[], Sequence[Member]]) -> None:
         self.nodes = nodes
-        self._agreed: dict[tuple[_Node, Place], list[str]] = {}
-        """The forms that each place had here when a node was last found to agree."""
+        self._files: dict[_Node, tuple[dict[str, str], dict[str, str]]] = {}
+        """The digests of the files here and on each node, when that was last asked."""
+        self._agreed: dict[tuple[_Node, Place], str] = {}
         self._snapshots = Snapshots[Fingerprint]()
+        self._large: dict[tuple[int, int], Fingerprint] = {}
+        """The code in the large containers that the last steps have used, by their addresses and lengths."""
 
     def is_current(self, steps: Sequence[Step]) -> bool:
         """Return whether all that some steps use has been compared. Can be called on any thread."""
-        return not self._open(steps, {})[0]
+        use = self._use(steps, {})
+        return use is None or not (self._without_files(use) or self._open(use))
 
     async def compare(self, steps: Sequence[Step], sent: Mapping[FunctionName, Any], ask: Ask) -> None:
         """Compare what some steps use, given the functions that are sent in place of their names.
@@ -51,31 +74,26 @@ class ModuleCheck:
         Raises:
             UnserialisableArgumentError: If a node that can run one of them differs.
         """
-        forms, nodes, parts = self._open(steps, sent)
-        if not forms:
+        if (use := self._use(steps, sent)) is None:
             return
-        answers = await ask(tuple(forms), tuple([name for name, _ in nodes]))
-        for node in nodes:
-            # A node that is lost, or lacks the module, returns no result. It is asked again next time.
-            for (place, here), there in zip(forms.items(), answers.get(node[0], ()), strict=False):
-                if there is None:
-                    continue
-                if {*here}.isdisjoint(there) and not (EMPTY in there and is_filled_by(parts, place)):
-                    raise UnserialisableArgumentError(
-                        f"{place} differs between the notebook and node {node[0]!r}, which imports your module "
-                        "itself. Pass values that you change as arguments. After an edit, update the file there, "
-                        "restart the node, and reload the module here. If each machine should have its own value, "
-                        "compute it inside a function"
-                    )
-                self._agreed[node, place] = here
+        if nodes := self._without_files(use):
+            files = (await ask(tuple([name for name, _ in nodes]), tuple(filter(None, use.files)), ())).files
+            self._files |= {node: (use.files, files[node[0]]) for node in nodes if node[0] in files}
+        for node in use.nodes:
+            if edited := use.unloaded.intersection(self._edited(node)):
+                raise self._error(min(edited), node)
+        for node, digests in self._open(use).items():
+            found = (await ask((node[0],), (), tuple(digests))).digests.get(node[0], ())
+            # A node that is lost, or cannot import the module, returns no result. It is asked again next time.
+            for (place, here), there in zip(digests.items(), found, strict=False):
+                if there == here:
+                    self._agreed[node, place] = here
+                elif there is not None:
+                    raise self._error(str(place), node)
 
-    def _open(
-        self, steps: Sequence[Step], sent: Mapping[FunctionName, Any]
-    ) -> tuple[dict[Place, list[str]], list[_Node], Parts]:
-        """Return the forms of the places that must be compared, the nodes to ask, and the parts of the steps."""
-        parts = Parts(only_references)
-        if not (members := self.nodes()) or not own_modules():
-            return {}, [], parts
+    def _use(self, steps: Sequence[Step], sent: Mapping[FunctionName, Any]) -> _Use | None:
+        if not (members := self.nodes()):
+            return None
         # Any other name means a function of the nodes, which has their modules.
         steps = [step for step in steps if step.function == SENT_FUNCTION or step.function in sent]
         needs = {step.resources for step in steps}
@@ -85,15 +103,72 @@ class ModuleCheck:
             if member.python == PYTHON and any(covers(member.resources, each) for each in needs)
         ]
         if not nodes:
-            return {}, [], parts
+            return None
         values = {id(value): value for step in steps for value in (*step.args, *step.kwargs.values())}
         used = [value for value in (*values.values(), *sent.values()) if type(value) not in CONSTANTS]
+        parts = self._parts_of(used)
+        functions = [each for each in parts.references if type(each) is FunctionType]
+        imported = {name for each in functions for level, name, _ in mentions(each.__code__).imports if not level}
+        own = own_modules()
+        unloaded = {name for name in imported if name not in own and not would_be_library(name)}
+        if not (places := places_in(parts)) and not unloaded:
+            return None
+        names = {each.__name__ for each in functions}
+        return _Use(nodes, places, names, digests_of_files((*own, *sorted(unloaded))), unloaded)
+
+    def _parts_of(self, values: list[Any]) -> Parts:
+        """Return the code that some values can reach. Searching a large table again would take longer than a call."""
+        earlier, large = self._large, {}
+
+        def read(value: Any) -> Fingerprint:
+            if type(value) not in (list, tuple, dict, set) or len(value) < _MANY_ITEMS:
+                return only_references(value)
+            key = id(value), len(value)
+            large[key] = earlier.get(key) or only_references(value)
+            return large[key]
+
+        parts = Parts(read).follow(*only_references(values).references)
+        self._large = large
+        return parts
+
+    def _without_files(self, use: _Use) -> list[_Node]:
+        """Return the nodes whose files are unknown. The user may replace one that is missing or differs."""
+        needed = use.unloaded.intersection(use.files).union(place.module for place in use.places)
+        return [
+            node
+            for node in use.nodes
+            if (known := self._files.get(node)) is None
+            or not use.files.items() <= known[0].items()
+            or any(known[1].get(name) != use.files.get(name) for name in needed)
+        ]
+
+    def _edited(self, node: _Node) -> list[str]:
+        here, there = self._files.get(node, ({}, {}))
+        return [name for name, digest in here.items() if name != PROCESS and there.get(name, digest) != digest]
+
+    def _open(self, use: _Use) -> dict[_Node, dict[Place, str]]:
+        """Return for each node the places that must be compared, with their digests here."""
+        nodes = [n for n in use.nodes if n in self._files and self._files[n][1][PROCESS] != use.files[PROCESS]]
+        if not nodes:
+            return {}
+        changeable = comparable(use.places, use.functions)
+        every = [*dict.fromkeys((*changeable, *use.places))]  # An error should name these first.
+        wanted = {node: every if self._edited(node) else changeable for node in nodes}
         snapshots = Snapshots(self._snapshots)
         read = ReadOnce(snapshots)
-        forms = {place: forms_at(place, read) for place in places_in(parts.follow(*only_references(used).references))}
+        digests = {place: content_at(place, read).digest for place in max(wanted.values(), key=len)}
         snapshots.end()
         self._snapshots = snapshots
-        changed = {
-            place: here for place, here in forms.items() if any(self._agreed.get((n, place)) != here for n in nodes)
+        found = {
+            node: {place: digests[place] for place in places if self._agreed.get((node, place)) != digests[place]}
+            for node, places in wanted.items()
         }
-        return changed, nodes, parts
+        return {node: places for node, places in found.items() if places}
+
+    def _error(self, what: str, node: _Node) -> UnserialisableArgumentError:
+        remedy = "Pass values that you change as arguments. If you have edited the file, restart the node"
+        if edited := self._edited(node):
+            remedy = f"It has another file for {', '.join(edited)}. Copy yours there, and restart the node"
+        return UnserialisableArgumentError(
+            f"{what} differs between the notebook and node {node[0]!r}, which imports your modules itself. {remedy}"
+        )

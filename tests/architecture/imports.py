@@ -270,6 +270,7 @@ SAFEGUARDS = (
     *("values.comparing", "values.copies.differences", "values.copies.step_warnings", "workflow.steps.findings"),
     *("node.entry.run_seeds", "node.execution.seed_lineage", "cluster.log_inbox", "notebook.output.placed_calls"),
     *("client.placement", "client.library_check", "client.calls.set_orders"),
+    *("client.module_check", "client.module_changes"),
     *("client.loop.shared_files", "client.loop.cookie_watch"),
 )
 """What keeps work on nodes equal to plain Python, or says where it differs. A new module in these folders counts."""
@@ -286,6 +287,7 @@ NO_SINGLE_SAFEGUARDS = {
 
 CORE_EXCEPTIONS = {
     ("client.aio", "client.library_check"): "Only a connected client can ask its nodes for their versions.",
+    ("client.aio", "client.module_check"): "The same, for the modules of the user.",
     ("client.aio", "client.placement"): "It keeps the placed functions of its cluster for all who submit through it.",
     ("node.entry.run_calls", "node.entry.run_seeds"): "Only the entry node knows which step follows a seeding one.",
     (

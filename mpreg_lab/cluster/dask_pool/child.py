@@ -40,13 +40,14 @@ from mpreg_lab.system.environment import key_of
 from mpreg_lab.system.machine import return_freed_memory, tune_memory_for_steps
 from mpreg_lab.values.adapters import distributed as persisted
 from mpreg_lab.values.inspection.libraries import own_modules
+from mpreg_lab.values.inspection.module_sources import Source
 from mpreg_lab.values.packing.main_module import stand_in_for_main
 from mpreg_lab.values.packing.module_state import Place
 
 from . import in_worker
 from .agent.pipe import STARTED, Pipe
 from .directories import ANYWHERE, REMEDY, is_same, mark_of
-from .own_modules import ProgramFinder, Source
+from .own_modules import ProgramFinder
 from .read_variables import ReadVariables
 from .session import Post, Session, _Task
 from .written_files import WrittenFiles

@@ -33,13 +33,13 @@ from mpreg_lab.types import POOL, ClusterId, FunctionName, NodeName, RunId, Step
 from mpreg_lab.values.comparing.fingerprint import only_references
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.inspection.libraries import is_library, module_of, unimportable
+from mpreg_lab.values.inspection.module_sources import Source, source_of
 
 from .connection import Connection, host, is_in_process
 from .directories import REMEDY
 from .in_worker import uses_worker
 from .local_workers import LocalWorkers
 from .members import BUILTIN_INFOS, WorkerHandle
-from .own_modules import Source, source_of
 from .pool import DaskPool
 from .resources import for_worker, of_worker
 from .router import SLOW_S, PoolRouter

@@ -10,40 +10,16 @@ import importlib.util
 import os
 import sys
 from collections.abc import Callable, Sequence
-from contextlib import suppress
-from importlib.machinery import ModuleSpec, PathFinder
+from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import FrameType
 
 from mpreg_lab.system.files import remove
 from mpreg_lab.system.installed import is_installed
-from mpreg_lab.values.inspection.libraries import is_library, would_be_library
-
-Source = tuple[str, bytes, bool]
-"""The path of a module, its text, and whether it is a package. The path of a namespace package is empty."""
+from mpreg_lab.values.inspection.libraries import is_library
+from mpreg_lab.values.inspection.module_sources import Source
 
 _PACKAGE = __name__.partition(".")[0]
-
-
-def source_of(name: str) -> Source | None:
-    """Return a module of the user in the program's process, without importing it. None: there is no such module."""
-    with suppress(ModuleNotFoundError, KeyError, FileNotFoundError, NotADirectoryError, ValueError):
-        if not would_be_library(name) and (spec := _spec_of(name)) is not None:
-            is_package = spec.submodule_search_locations is not None
-            if spec.origin is None and is_package:
-                return "", b"", True
-            if spec.origin is not None and spec.origin.endswith(".py"):
-                return spec.origin, Path(spec.origin).read_bytes(), is_package
-    return None
-
-
-def _spec_of(name: str) -> ModuleSpec | None:
-    parent = name.rpartition(".")[0]
-    if name in sys.modules or not parent or parent in sys.modules:
-        return importlib.util.find_spec(name)
-    found = _spec_of(parent)
-    # By its last part, because a nested namespace package would look for its parent among the imported modules.
-    return found and PathFinder.find_spec(name.rpartition(".")[2], [*(found.submodule_search_locations or ())])
 
 
 class ProgramFinder:

@@ -17,7 +17,7 @@ pytestmark = pytest.mark.slow
 _numbers = itertools.count()
 
 SHOP = """
-import dataclasses, functools, logging, os, re, sqlite3, threading
+import dataclasses, functools, logging, os, re, sqlite3, threading, time
 from pathlib import Path
 RATE, LIMITS, PLUGINS, CHOSEN = 2, {"most": 100}, {}, None
 HERE, TEXT = Path(__file__).parent / "data", os.path.join(os.path.dirname(__file__), "rates.txt")
@@ -25,6 +25,8 @@ DEVICE = "cuda:0" if "there" in Path(__file__).parent.name else "cpu"
 log, lock, WORD, COLOURS = logging.getLogger(__name__), threading.Lock(), re.compile("a+"), {"red", "green", "blue"}
 db = sqlite3.connect(":memory:", check_same_thread=False)
 _model, _weights, _seen = None, None, {}
+PATHS, WORDS, STARTED, LIMIT = {"raw": HERE / "raw"}, list(COLOURS), time.time(), None
+SCALE = 1
 def register(name, factor): PLUGINS[name] = factor
 def choose(factor):
     global CHOSEN
@@ -43,10 +45,10 @@ def square(x):
     return _seen[x]
 @functools.cache
 def fee(): return 0
-def price(x):
-    log.debug("%s", (HERE, TEXT, DEVICE, WORD, COLOURS))
+def price(x, folder=HERE):
+    log.debug("%s", (HERE, TEXT, DEVICE, WORD, COLOURS, PATHS, WORDS, STARTED))
     with lock: tables = len(db.execute("select * from sqlite_master").fetchall())
-    factor = RATE * PLUGINS.get("vat", 1) * (CHOSEN or 1) * Item.share
+    factor = RATE * PLUGINS.get("vat", 1) * (CHOSEN or 1) * Item.share * SCALE * (LIMIT or 1)
     return min(x * factor, LIMITS["most"]) + fee() + tables
 def predict(x): return price(x) * model()[0] * weights()[0] * square(1)
 @dataclasses.dataclass
@@ -131,6 +133,10 @@ def test_each_entrance_runs_with_an_equal_module_and_raises_with_another(cells: 
         ("shop.train()", "_weights"),
         ("shop._seen[1] = 3", "_seen"),
         ("shop.HERE = shop.HERE.with_name('other')", "HERE"),
+        ("shop.DEVICE = 'cuda:1'", "DEVICE"),
+        ("shop.LIMIT = 3", "LIMIT"),
+        ("limits = shop.LIMITS\nlimits.update(most=1)", "LIMITS"),
+        ("for key in ['SCALE']:\n    setattr(shop, key, 3)", "SCALE"),
         ("shop.Item.share = 3", "Item.share"),
         ("shop.fee = lambda: 3", "fee"),
         ("shop.db.execute('create table t(n)')", "db"),
@@ -149,6 +155,7 @@ def test_what_a_module_fills_on_first_use_is_no_difference(cells: Cells, url, in
 
     for before in ("shop.predict(1)", "shop.square(4)", "cluster.submit(shop.square, 5).result(), shop.square(6)"):
         cells(before)
+        assert cells("cluster.submit(lambda: shop.model()[0] * len(shop.PATHS['raw'].name)).result()") == 3
         assert cells("cluster.submit(shop.predict, 3).result()") == 6
 
 
@@ -160,6 +167,26 @@ def test_another_file_on_the_node_raises(url, install, old, new, name):
         assert client.submit(shop.fee).result() == 0  # It uses nothing that differs.
         with pytest.raises(UnserialisableArgumentError, match=rf"\.{name} differs"):
             client.submit(shop.predict, 3).result()
+
+
+def test_a_file_that_is_replaced_after_the_node_has_imported_it_still_differs(url, install):
+    shop = install(SHOP.replace("= 2, {", "= 7, {"))
+
+    with Client(url) as client:
+        assert client.submit(shop.fee).result() == 0
+        install()
+        with pytest.raises(UnserialisableArgumentError, match="restart the node"):
+            client.submit(shop.price, 3).result()
+
+
+def test_a_module_that_only_a_function_imports_is_compared(url, install):
+    (shop := install(SHOP.replace("= 2, {", "= 7, {"))).db.close()
+    del sys.modules[shop.__name__]
+    exec(f"def rate():\n    import {shop.__name__} as shop\n    return shop.RATE", names := {"__name__": "__main__"})
+
+    with Client(url) as client, pytest.raises(UnserialisableArgumentError, match=f"{shop.__name__} differs"):
+        client.submit(names["rate"]).result()
+    assert names["rate"]() == 2
 
 
 def test_a_module_that_the_node_gets_later_is_compared(url, install):
