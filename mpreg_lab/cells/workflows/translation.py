@@ -188,13 +188,15 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
         # As in `print(table.info())`, an argument would print before its turn. `print(train(a))` keeps its steps.
         return True
 
+    has_placed = flow.rules.is_placed is not None and any(map(flow.rules.is_placed, effects.reads))
+
     def is_misread(call: ast.expr) -> bool:
         if isinstance(call, ast.BinOp) and isinstance(call.op, ast.MatMult | ast.BitOr):
             is_mistake = any(option_name(name.id) for name in free_names(call.right)) or are_strings(call.right)
             return _is_named_call(call.left, statement) and not is_mistake
         if isinstance(call, ast.Attribute):
             return call.attr.startswith("_") and call is not top
-        if _has_invalid_step(call, statement):
+        if _has_invalid_step(call, statement, has_placed):
             return True
         if not isinstance(call, ast.Call) or not _is_named_call(call, statement):
             return False
@@ -215,7 +217,7 @@ def _is_misread(statement: Statement, flow: Flow) -> bool:
     return any(map(is_misread, top.elts if isinstance(top, ast.Tuple) else [top]))
 
 
-def _has_invalid_step(part: ast.AST, statement: Statement) -> bool:
+def _has_invalid_step(part: ast.AST, statement: Statement, has_placed: bool) -> bool:
     """Whether the notation would make a step that cannot work, such as one whose function is a result."""
     match part:
         case ast.Set():  # It cannot hold a step.
@@ -224,13 +226,23 @@ def _has_invalid_step(part: ast.AST, statement: Statement) -> bool:
             return False
         case ast.Call(func) if statement.uses_result(func) and ast.unparse(func) not in statement.written.by_name:
             return True
-        case ast.Call() if _may_stop_early(part, statement):
-            return True  # Its step would get a list of all items.
-        case ast.Attribute(value, name) if isinstance(root := root_of(value), ast.Name) and statement.uses_result(root):
-            return name.startswith("_") or _has_invalid_step(value, statement)  # A reference has no private fields.
+        # Its step would get a list of all items. But as one step, the line would take placed functions off their nodes.
+        case ast.Call(func) if _may_stop_early(part, statement) and (not has_placed or ast.unparse(func) == "next"):
+            return True
+        case ast.Attribute() | ast.Subscript():
+            return _reads_private_field(part, statement)
         case ast.Call() | ast.keyword() | ast.Starred() | ast.List() | ast.Tuple() | ast.Dict():
-            return any(_has_invalid_step(each, statement) for each in ast.iter_child_nodes(part))
+            return any(_has_invalid_step(each, statement, has_placed) for each in ast.iter_child_nodes(part))
     return False
+
+
+def _reads_private_field(part: ast.expr, statement: Statement) -> bool:
+    """Whether attributes and items lead from a result through a private name, which no reference can have."""
+    is_private = False
+    while isinstance(part, ast.Attribute | ast.Subscript):
+        is_private |= isinstance(part, ast.Attribute) and part.attr.startswith("_")
+        part = part.value
+    return is_private and isinstance(part, ast.Name) and statement.uses_result(part)
 
 
 def _may_stop_early(call: ast.Call, statement: Statement) -> bool:

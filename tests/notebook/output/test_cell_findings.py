@@ -136,7 +136,11 @@ def test_a_list_of_arguments_can_call_the_result_of_a_step(notebook, value):
     [
         *("any(loud(n) > 1 for n in a)", "dict(x=[all(1 / (2 - n) < 0 for n in a)])", "head(loud(n) for n in a)"),
         *("dict(x=[list(itertools.islice((1 / (2 - n) for n in a), 2))])", "sum(loud(n) for n in a)"),
-        *("dict(x=[a.__class__.__name__])", "dict(x={'n': len(a.__class__.__name__)})"),
+        *(
+            "dict(x=[a.__class__.__name__])",
+            "count(a[0].__class__.__name__[1:])",
+            "dict(x={'n': len(a.__class__.__name__)})",
+        ),
     ],
 )
 def test_a_step_reads_a_generator_and_a_private_attribute_as_python_does(notebook, value):

@@ -86,6 +86,7 @@ WORKFLOWS = {
     "map in an argument": "got = same(list(map(predict, xs)))",
     "items of a loop": "got = []\nfor x in predict(1).split():\n    got.append(same(x))",
     "comprehension for a placed function": "got = predict_all([fetch(x) for x in xs])",
+    "generator for a placed function": "ys = sorted(xs)\ngot = predict_all(fetch(y) for y in ys)",
     "key in an argument": "got = same([max(['desk', 'lab'], key=lambda name: predict(1) == name)])",
     "registered method": "got = [model.judge(x) for x in xs]",
     "other name": "got = [alias(x) for x in xs]",
