@@ -150,18 +150,18 @@ def may_change_files(function: Any) -> bool:
     functions = [each for each in parts.references if type(each) is FunctionType]
     if function is not None and not functions and _changes_files(name_of(function)):
         return True
-    # The mode can be a variable, a default, or an argument of a helper.
-    texts = [text for each in functions for text in (*mentions(each.__code__).texts, *(each.__defaults__ or ()))]
-    texts += [part.value for part in parts.found]
+    # The mode can be a variable, a default, or an argument of a helper. There, one letter is more often a key.
+    texts = [part.value for part in parts.found] + [text for each in functions for text in each.__defaults__ or ()]
+    texts += [text for each in functions for text in mentions(each.__code__).texts if len(text) > 1]
     has_mode = any(type(text) is str and _WRITING_MODE.fullmatch(text) for text in texts)
     return any(_may_change_files(each.__code__, has_mode) for each in functions)
 
 
 @lru_cache(1024)
-def _may_change_files(code: CodeType, has_writing_mode: bool) -> bool:
+def _may_change_files(code: CodeType, has_mode: bool) -> bool:
     found = mentions(code)
     opens = any(conventions.opens_file(name) or catalog.may_write(name) for name in found.names)
-    if (opens or "mmap_mode" in found.texts) and has_writing_mode:
+    if (opens or "mmap_mode" in found.texts) and (has_mode or any(map(_WRITING_MODE.fullmatch, found.texts))):
         return True
     return any(map(_changes_files, found.names)) or ("os" in found.names and not _OF_OS.isdisjoint(found.names))
 
