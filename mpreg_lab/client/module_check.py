@@ -6,7 +6,10 @@ If a file differs, all places that the work uses are compared. Otherwise, only t
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import importlib.util
+import sys
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from types import FunctionType
 from typing import Any, NamedTuple
 
@@ -17,14 +20,14 @@ from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadO
 from mpreg_lab.values.comparing.parts import Parts
 from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.inspection.bytecode import mentions
-from mpreg_lab.values.inspection.libraries import own_modules, would_be_library
+from mpreg_lab.values.inspection.libraries import would_be_library
 from mpreg_lab.values.packing.module_state import Place, content_at, places_in
 from mpreg_lab.values.packing.module_versions import PROCESS, digests_of_files
 from mpreg_lab.values.unpickling import PYTHON
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.resources import covers
 
-from .module_changes import comparable
+from .module_changes import comparable, modules_behind
 
 Ask = Callable[[tuple[NodeName, ...], tuple[str, ...], tuple[Place, ...]], Awaitable[VersionsListed]]
 """Asks some nodes for the digests of some modules and places."""
@@ -36,7 +39,7 @@ class _Use(NamedTuple):
     """What some steps use of the user's modules, and the nodes that can run them.
 
     Attributes:
-        files: The digests of all these modules here.
+        files: The digests of these modules here.
         unloaded: Those that a function imports, and that this process has not imported yet.
     """
 
@@ -56,8 +59,8 @@ class ModuleCheck:
 
     def __init__(self, nodes: Callable[[], Sequence[Member]]) -> None:
         self.nodes = nodes
-        self._files: dict[_Node, tuple[dict[str, str], dict[str, str]]] = {}
-        """The digests of the files here and on each node, when that was last asked."""
+        self._files: dict[tuple[_Node, str], tuple[str, str | None]] = {}
+        """The digest of each file here and on a node, when that was last asked. None: the node lacks it."""
         self._agreed: dict[tuple[_Node, Place], str] = {}
         self._snapshots = Snapshots[Fingerprint]()
         self._large: dict[tuple[int, int], Fingerprint] = {}
@@ -78,10 +81,11 @@ class ModuleCheck:
             return
         if nodes := self._without_files(use):
             files = (await ask(tuple([name for name, _ in nodes]), tuple(filter(None, use.files)), ())).files
-            self._files |= {node: (use.files, files[node[0]]) for node in nodes if node[0] in files}
+            for node in [node for node in nodes if node[0] in files]:
+                self._files |= {(node, name): (here, files[node[0]].get(name)) for name, here in use.files.items()}
         for node in use.nodes:
-            if edited := use.unloaded.intersection(self._edited(node)):
-                raise self._error(min(edited), node)
+            if edited := use.unloaded.intersection(self._edited(use, node)):
+                raise self._error(min(edited), use, node)
         for node, digests in self._open(use).items():
             found = (await ask((node[0],), (), tuple(digests))).digests.get(node[0], ())
             # A node that is lost, or cannot import the module, returns no result. It is asked again next time.
@@ -89,7 +93,7 @@ class ModuleCheck:
                 if there == here:
                     self._agreed[node, place] = here
                 elif there is not None:
-                    raise self._error(str(place), node)
+                    raise self._error(str(place), use, node)
 
     def _use(self, steps: Sequence[Step], sent: Mapping[FunctionName, Any]) -> _Use | None:
         if not (members := self.nodes()):
@@ -108,13 +112,13 @@ class ModuleCheck:
         used = [value for value in (*values.values(), *sent.values()) if type(value) not in CONSTANTS]
         parts = self._parts_of(used)
         functions = [each for each in parts.references if type(each) is FunctionType]
-        imported = {name for each in functions for level, name, _ in mentions(each.__code__).imports if not level}
-        own = own_modules()
-        unloaded = {name for name in imported if name not in own and not would_be_library(name)}
+        imported = {name for each in functions for name in _imported_by(each)}
+        unloaded = {name for name in imported if name not in sys.modules and not would_be_library(name)}
         if not (places := places_in(parts)) and not unloaded:
             return None
         names = {each.__name__ for each in functions}
-        return _Use(nodes, places, names, digests_of_files((*own, *sorted(unloaded))), unloaded)
+        files = digests_of_files(modules_behind((*[place.module for place in places], *sorted(unloaded))))
+        return _Use(nodes, places, names, files, unloaded)
 
     def _parts_of(self, values: list[Any]) -> Parts:
         """Return the code that some values can reach. Searching a large table again would take longer than a call."""
@@ -133,27 +137,24 @@ class ModuleCheck:
 
     def _without_files(self, use: _Use) -> list[_Node]:
         """Return the nodes whose files are unknown. The user may replace one that is missing or differs."""
-        needed = use.unloaded.intersection(use.files).union(place.module for place in use.places)
+        files = [(name, here) for name, here in use.files.items() if name != PROCESS]
         return [
-            node
-            for node in use.nodes
-            if (known := self._files.get(node)) is None
-            or not use.files.items() <= known[0].items()
-            or any(known[1].get(name) != use.files.get(name) for name in needed)
+            node for node in use.nodes if any(self._files.get((node, name)) != (here, here) for name, here in files)
         ]
 
-    def _edited(self, node: _Node) -> list[str]:
-        here, there = self._files.get(node, ({}, {}))
-        return [name for name, digest in here.items() if name != PROCESS and there.get(name, digest) != digest]
+    def _edited(self, use: _Use, node: _Node) -> list[str]:
+        there = {name: self._files.get((node, name), ("", None))[1] for name in use.files if name != PROCESS}
+        return [name for name, digest in there.items() if digest not in (None, use.files[name])]
 
     def _open(self, use: _Use) -> dict[_Node, dict[Place, str]]:
         """Return for each node the places that must be compared, with their digests here."""
-        nodes = [n for n in use.nodes if n in self._files and self._files[n][1][PROCESS] != use.files[PROCESS]]
+        # Within one process, steps could change a value between the two readings.
+        nodes = [node for node in use.nodes if len({*self._files.get((node, PROCESS), ())}) > 1]
         if not nodes:
             return {}
         changeable = comparable(use.places, use.functions)
         every = [*dict.fromkeys((*changeable, *use.places))]  # An error should name these first.
-        wanted = {node: every if self._edited(node) else changeable for node in nodes}
+        wanted = {node: every if self._edited(use, node) else changeable for node in nodes}
         snapshots = Snapshots(self._snapshots)
         read = ReadOnce(snapshots)
         digests = {place: content_at(place, read).digest for place in max(wanted.values(), key=len)}
@@ -165,10 +166,18 @@ class ModuleCheck:
         }
         return {node: places for node, places in found.items() if places}
 
-    def _error(self, what: str, node: _Node) -> UnserialisableArgumentError:
+    def _error(self, what: str, use: _Use, node: _Node) -> UnserialisableArgumentError:
         remedy = "Pass values that you change as arguments. If you have edited the file, restart the node"
-        if edited := self._edited(node):
+        if edited := self._edited(use, node):
             remedy = f"It has another file for {', '.join(edited)}. Copy yours there, and restart the node"
         return UnserialisableArgumentError(
             f"{what} differs between the notebook and node {node[0]!r}, which imports your modules itself. {remedy}"
         )
+
+
+def _imported_by(function: FunctionType) -> Iterator[str]:
+    """Yield the names that may be modules which a function imports when it is called."""
+    for level, name, members in mentions(function.__code__).imports:
+        with suppress(ImportError):  # A relative import outside of a package.
+            module = importlib.util.resolve_name("." * level + name, function.__globals__.get("__package__"))
+            yield from (module, *[f"{module}.{member}" for member in members])

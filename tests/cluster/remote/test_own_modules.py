@@ -17,8 +17,9 @@ pytestmark = pytest.mark.slow
 _numbers = itertools.count()
 
 SHOP = """
-import dataclasses, functools, logging, os, re, sqlite3, threading, time
+import dataclasses, enum, functools, logging, os, re, sqlite3, threading, time
 from pathlib import Path
+import numpy
 RATE, LIMITS, PLUGINS, CHOSEN = 2, {"most": 100}, {}, None
 HERE, TEXT = Path(__file__).parent / "data", os.path.join(os.path.dirname(__file__), "rates.txt")
 DEVICE = "cuda:0" if "there" in Path(__file__).parent.name else "cpu"
@@ -26,7 +27,13 @@ log, lock, WORD, COLOURS = logging.getLogger(__name__), threading.Lock(), re.com
 db = sqlite3.connect(":memory:", check_same_thread=False)
 _model, _weights, _seen = None, None, {}
 PATHS, WORDS, STARTED, LIMIT = {"raw": HERE / "raw"}, list(COLOURS), time.time(), None
-SCALE = 1
+SCALE, ROOT = 1, "/nowhere"
+if not os.path.exists(ROOT): ROOT = str(HERE)
+TABLE, SIZES = numpy.ones(2), enum.Enum("SIZES", ["[0, 10)", "[10, 20)"], module=__name__)
+def load(): _seen.clear()
+def is_interactive():
+    import __main__
+    return not hasattr(__main__, "__file__")
 def register(name, factor): PLUGINS[name] = factor
 def choose(factor):
     global CHOSEN
@@ -46,9 +53,9 @@ def square(x):
 @functools.cache
 def fee(): return 0
 def price(x, folder=HERE):
-    log.debug("%s", (HERE, TEXT, DEVICE, WORD, COLOURS, PATHS, WORDS, STARTED))
+    log.debug("%s", (HERE, TEXT, DEVICE, WORD, COLOURS, PATHS, WORDS, STARTED, ROOT, SIZES, is_interactive))
     with lock: tables = len(db.execute("select * from sqlite_master").fetchall())
-    factor = RATE * PLUGINS.get("vat", 1) * (CHOSEN or 1) * Item.share * SCALE * (LIMIT or 1)
+    factor = RATE * PLUGINS.get("vat", 1) * (CHOSEN or 1) * Item.share * SCALE * (LIMIT or 1) * int(TABLE[0])
     return min(x * factor, LIMITS["most"]) + fee() + tables
 def predict(x): return price(x) * model()[0] * weights()[0] * square(1)
 @dataclasses.dataclass
@@ -135,6 +142,9 @@ def test_each_entrance_runs_with_an_equal_module_and_raises_with_another(cells: 
         ("shop.HERE = shop.HERE.with_name('other')", "HERE"),
         ("shop.DEVICE = 'cuda:1'", "DEVICE"),
         ("shop.LIMIT = 3", "LIMIT"),
+        ("def tune(limits):\n    limits['most'] = 1\ntune(shop.LIMITS)", "LIMITS"),
+        ("shop.STARTED, other = 3, 4", "STARTED"),
+        ("from {} import TABLE\nTABLE *= 3", "TABLE"),
         ("limits = shop.LIMITS\nlimits.update(most=1)", "LIMITS"),
         ("for key in ['SCALE']:\n    setattr(shop, key, 3)", "SCALE"),
         ("shop.Item.share = 3", "Item.share"),
@@ -152,6 +162,7 @@ def test_a_change_in_the_notebook_raises(cells: Cells, url, install, change, nam
 
 def test_what_a_module_fills_on_first_use_is_no_difference(cells: Cells, url, install):  # noqa: F811
     connect(cells, url, install())
+    cells("import io, json\njson.load(io.StringIO('1'))\nclass Own:\n    def __init__(self): self.HERE = 1")
 
     for before in ("shop.predict(1)", "shop.square(4)", "cluster.submit(shop.square, 5).result(), shop.square(6)"):
         cells(before)
