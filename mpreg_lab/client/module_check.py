@@ -13,8 +13,10 @@ from contextlib import suppress
 from types import FunctionType
 from typing import Any, NamedTuple
 
+from mpreg_lab.engine.program import program
 from mpreg_lab.errors import UnserialisableArgumentError
 from mpreg_lab.protocol.messages import Member, VersionsListed
+from mpreg_lab.transport.local_nodes import is_here
 from mpreg_lab.types import FunctionName, NodeName
 from mpreg_lab.values.comparing.fingerprint import CONSTANTS, Fingerprint, ReadOnce, only_references
 from mpreg_lab.values.comparing.parts import Parts
@@ -22,7 +24,7 @@ from mpreg_lab.values.comparing.snapshots import Snapshots
 from mpreg_lab.values.inspection.bytecode import mentions
 from mpreg_lab.values.inspection.libraries import would_be_library
 from mpreg_lab.values.packing.module_state import Place, content_at, places_in
-from mpreg_lab.values.packing.module_versions import PROCESS, digests_of_files
+from mpreg_lab.values.packing.module_versions import digests_of_files
 from mpreg_lab.values.unpickling import PYTHON
 from mpreg_lab.workflow.model import SENT_FUNCTION, Step
 from mpreg_lab.workflow.steps.resources import covers
@@ -80,7 +82,7 @@ class ModuleCheck:
         if (use := self._use(steps, sent)) is None:
             return
         if nodes := self._without_files(use):
-            files = (await ask(tuple([name for name, _ in nodes]), tuple(filter(None, use.files)), ())).files
+            files = (await ask(tuple([name for name, _ in nodes]), tuple(use.files), ())).files
             for node in [node for node in nodes if node[0] in files]:
                 self._files |= {(node, name): (here, files[node[0]].get(name)) for name, here in use.files.items()}
         for node in use.nodes:
@@ -96,7 +98,8 @@ class ModuleCheck:
                     raise self._error(str(place), use, node)
 
     def _use(self, steps: Sequence[Step], sent: Mapping[FunctionName, Any]) -> _Use | None:
-        if not (members := self.nodes()):
+        # The modules of a node are not the notebook's, and a step that waits for its own node could block it.
+        if not program.is_here or not (members := self.nodes()):
             return None
         # Any other name means a function of the nodes, which has their modules.
         steps = [step for step in steps if step.function == SENT_FUNCTION or step.function in sent]
@@ -104,7 +107,7 @@ class ModuleCheck:
         nodes = [
             (member.name, member.generation)
             for member in members
-            if member.python == PYTHON and any(covers(member.resources, each) for each in needs)
+            if member.python == PYTHON and any(covers(member.resources, each) for each in needs) and not is_here(member)
         ]
         if not nodes:
             return None
@@ -137,19 +140,18 @@ class ModuleCheck:
 
     def _without_files(self, use: _Use) -> list[_Node]:
         """Return the nodes whose files are unknown. The user may replace one that is missing or differs."""
-        files = [(name, here) for name, here in use.files.items() if name != PROCESS]
+        files = use.files.items()
         return [
             node for node in use.nodes if any(self._files.get((node, name)) != (here, here) for name, here in files)
         ]
 
     def _edited(self, use: _Use, node: _Node) -> list[str]:
-        there = {name: self._files.get((node, name), ("", None))[1] for name in use.files if name != PROCESS}
+        there = {name: self._files.get((node, name), ("", None))[1] for name in use.files}
         return [name for name, digest in there.items() if digest not in (None, use.files[name])]
 
     def _open(self, use: _Use) -> dict[_Node, dict[Place, str]]:
         """Return for each node the places that must be compared, with their digests here."""
-        # Within one process, steps could change a value between the two readings.
-        nodes = [node for node in use.nodes if len({*self._files.get((node, PROCESS), ())}) > 1]
+        nodes = [node for node in use.nodes if any((node, name) in self._files for name in use.files)]
         if not nodes:
             return {}
         changeable = comparable(use.places, use.functions)

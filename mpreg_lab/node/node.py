@@ -39,6 +39,7 @@ from mpreg_lab.protocol.messages import (
 )
 from mpreg_lab.support.loop_thread import node_loops
 from mpreg_lab.transport.base import Connection
+from mpreg_lab.transport.local_nodes import nodes_here
 from mpreg_lab.transport.peer import Peer
 from mpreg_lab.types import ClusterId, FunctionName, NodeName, Resource
 from mpreg_lab.values.unpickling import PYTHON
@@ -220,6 +221,7 @@ class Node:
             Register: self._on_register,
             Unregister: self._on_unregister,
         }
+        nodes_here.add(self)
 
     # --- for launchers ---
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import hashlib
 import importlib
-import os
 import sys
 from collections.abc import Iterable
 from contextlib import suppress
@@ -15,9 +14,6 @@ from mpreg_lab.values.inspection.module_sources import source_of
 
 from .module_state import Place, content_at
 
-PROCESS = ""
-"""The key among the digests of files under which a process names itself."""
-_PROGRAM = os.urandom(8).hex()
 _imported: dict[str, str] = {}
 """The digest of each file at the last request before its import, or else at the first one after it."""
 
@@ -35,8 +31,7 @@ def text_of(name: str) -> str | None:
 
 def digests_of_files(names: Iterable[str]) -> dict[str, str]:
     """Return the digests of those of some modules that this process can find."""
-    found = {name: _digest(text) for name in names if (text := text_of(name)) is not None}
-    return found | {PROCESS: f"{_PROGRAM} {os.getpid()}"}
+    return {name: _digest(text) for name in names if (text := text_of(name)) is not None}
 
 
 def digests_of_imports(names: Iterable[str]) -> dict[str, str]:

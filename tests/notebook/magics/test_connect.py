@@ -163,7 +163,7 @@ def test_a_name_that_the_notebook_has_not_written_can_mean_the_function_of_the_c
         assert cells.names["cluster"].call("format", 1) == "theirs"
 
 
-def test_a_warning_says_once_that_a_module_of_the_user_is_not_sent(
+def test_the_nodes_of_the_owner_import_a_module_of_the_user_and_must_have_its_version(
     cells: Cells, owner: Owner, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ):
     (tmp_path / "connect_helpers.py").write_text("def inner(x):\n    return x + 1\n")
@@ -172,12 +172,11 @@ def test_a_warning_says_once_that_a_module_of_the_user_is_not_sent(
     owner(f"sys.path.append({str(tmp_path)!r})")
     cells("import connect_helpers\ndef outer(x):\n    return connect_helpers.inner(x)")
     try:
-        with pytest.warns(RuntimeWarning, match="outer.*'connect_helpers'") as caught:
-            assert [cells.names["cluster"].call("outer", n) for n in (1, 2)] == [2, 3]
+        assert [cells.names["cluster"].call("outer", n) for n in (1, 2)] == [2, 3]
+        cells("connect_helpers.inner = lambda x: x + 2")
+        assert "connect_helpers.inner differs" in cells.error("cluster.call('outer', 1)")
     finally:
         del sys.modules["connect_helpers"]
-
-    assert len(caught) == 1
 
 
 def test_after_the_entry_node_has_died_cells_use_the_others(cells: Cells, owner: Owner):
