@@ -42,7 +42,7 @@ class _Use(NamedTuple):
 
     Attributes:
         files: The digests of these modules here.
-        unloaded: Those that a function imports, and that this process has not imported yet.
+        unloaded: The modules that a function imports when it is called, and that this process has not imported yet.
     """
 
     nodes: list[_Node]

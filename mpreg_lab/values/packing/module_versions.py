@@ -30,12 +30,12 @@ def text_of(name: str) -> str | None:
 
 
 def digests_of_files(names: Iterable[str]) -> dict[str, str]:
-    """Return the digests of those of some modules that this process can find."""
+    """Return the digests of the files of some modules. A module that this process cannot find is left out."""
     return {name: _digest(text) for name in names if (text := text_of(name)) is not None}
 
 
 def digests_of_imports(names: Iterable[str]) -> dict[str, str]:
-    """The same for a node, which keeps what it has imported when the user replaces a file."""
+    """Return the digests of some modules as a node has imported them, even if their files were replaced since."""
     importlib.invalidate_caches()  # The user may just have copied one.
     found = digests_of_files(names)
     for name, digest in found.items():
