@@ -115,6 +115,8 @@ def test_the_tutorial_shows_graph_results_timeline_latencies_steps_and_errors(la
     start_like_a_reader(lab, [cell.cell_type for cell in CELLS].index("code"))
     expect(lab.output(PARALLEL)).not_to_contain_text("depth 10:")  # The saved output is removed first.
     lab.finished()
+    # That ends at the cell which is meant to fail, but the kernel goes on. A request waits behind the remaining cells.
+    assert lab.run_silently("None")
     lab.cell(PARALLEL).scroll_into_view_if_needed()
     view = lab.output(WORKFLOW).locator(".mpreg-run")
 
