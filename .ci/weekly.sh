@@ -9,7 +9,7 @@ part_crossings() {
 
 # The tests with the mark "weekly", and more random inputs for hypothesis. With PyTorch, the oracle also draws tensors.
 part_weekly() {
-  from_debian chromium fonts-dejavu-core
+  from_debian chromium fonts-dejavu-core postgresql
   from_conda_forge firefox firefox geckodriver
   make install
   local libraries=$PWD/build/long/site-packages numba=$PWD/build/long/numba
@@ -24,6 +24,19 @@ part_weekly() {
   PYTHONPATH=$numba .venv/bin/pytest --runweekly -m weekly -k numba -n 0 tests/cluster/copies tests/notebook/workflow
   PATH=$PATH:$PWD/build/firefox/bin PYTHONPATH=$libraries \
     .venv/bin/pytest --runweekly -m "weekly or hypothesis" -k "not numba" -n auto --hypothesis-profile thorough --durations 20
+}
+
+# The recipe with pretrained models, which it downloads from Hugging Face.
+part_models() {
+  make install
+  local libraries=$PWD/build/models/site-packages
+  if [[ constraints.txt -nt build/models/installed || .ci/weekly.sh -nt build/models/installed ]]; then
+    mkdir -p build/models
+    .venv/bin/pip install --quiet --upgrade --target "$libraries" --constraint constraints.txt \
+      torch==2.16.0 transformers==5.27.1 sentence-transformers==6.4.0
+    touch build/models/installed
+  fi
+  PYTHONPATH=$libraries .venv/bin/pytest tests/models/test_ensemble.py
 }
 
 # The first tier, as far as it needs only the extra "test".

@@ -22,14 +22,14 @@ jobs:
     container:
       image: python:3.15-bookworm
       options: --init --shm-size=1g
-    timeout-minutes: ${{ github.event_name == 'schedule' && 120 || 75 }}
+    timeout-minutes: ${{ github.event_name == 'schedule' && 180 || 75 }}
     strategy:
       fail-fast: false
       matrix:
         # Each entry is a job, with these parts of .ci/run.
         parts: >-
-          ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser", "models"{0}]',
-          github.event_name == 'schedule' && ', "crossings", "weekly", "without_dev conda free_threaded", "newest", "windows"' || '')) }}
+          ${{ fromJSON(format('["workflow demo check light", "gate", "slow", "browser"{0}]',
+          github.event_name == 'schedule' && ', "crossings", "weekly", "models", "without_dev conda free_threaded", "newest", "windows"' || '')) }}
     steps:
       - uses: actions/checkout@v4
       # The checkout belongs to another user than that of the container, and tests call git.
