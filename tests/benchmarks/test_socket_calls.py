@@ -7,6 +7,7 @@ import pytest
 from benchmarks.socket_calls import table
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_table_has_figures_for_each_way():
     rows = [line.strip("| ").split(" | ") for line in asyncio.run(table(calls=5, rounds=1)).splitlines()[2:]]

@@ -4,6 +4,7 @@ import re
 from itertools import combinations
 
 import nbformat
+import pytest
 from playwright.sync_api import Locator, expect
 
 from tests.browser.lab import ROOT, Lab, notebook_of
@@ -78,6 +79,7 @@ def test_the_load_test_of_the_readme_marks_the_killed_node(lab: Lab):
     lab.screenshot("readme_load", view)
 
 
+@pytest.mark.weekly
 def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     lab.open("readme_sweep.ipynb", notebook_of([START, FIRST, SWEEP]))
     for index in range(3):
@@ -100,6 +102,7 @@ def test_the_sweep_of_the_readme_has_a_heat_map_and_a_histogram(lab: Lab):
     assert_side_by_side(view, "model_selection.cross_val_score")
 
 
+@pytest.mark.weekly
 def test_the_slow_cell_of_the_guide_ends_with_its_line(lab: Lab):
     lab.open("readme_slow.ipynb", notebook_of([f"%env MPREG_PROGRESS=on\n{SLOW_START}", FIRST, SLOW]))
 

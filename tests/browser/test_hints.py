@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from playwright.sync_api import expect
 
 from .lab import Lab, notebook_of
@@ -19,6 +20,7 @@ def parse_csv(text: str, sep: str = ",") -> list:
 ]
 
 
+@pytest.mark.weekly
 def test_tab_offers_functions_keywords_and_resources_and_shift_tab_describes_them(unlimited_lab: Lab):
     lab = unlimited_lab  # In any cell, the first completion that asks Jedi can take over a second.
     lab.open("hints.ipynb", notebook_of(CELLS))

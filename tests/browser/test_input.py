@@ -1,5 +1,6 @@
 """Live views take clicks and keep their elements while they are updated, and leave shortcuts to the notebook."""
 
+import pytest
 from playwright.sync_api import Locator, expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -43,6 +44,7 @@ def assert_stays(lab: Lab, target: Locator, changing: Locator) -> None:
     assert handle.evaluate("control => control === document.activeElement")
 
 
+@pytest.mark.weekly
 def test_updates_lose_no_click_and_no_element(lab: Lab):
     lab.page.set_viewport_size({"width": 1280, "height": 1600})
     lab.open("clicks.ipynb", notebook_of([SETUP, RUN, "%mpreg view"]))

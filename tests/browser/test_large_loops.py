@@ -71,6 +71,7 @@ def visit_tabs(lab: Lab, view: Locator, name: str) -> int:
     return max(counts)
 
 
+@pytest.mark.weekly
 def test_an_item_among_a_million_is_found_in_tabs_with_few_elements(lab: Lab):
     lab.open("million.ipynb", notebook_of([SETUP, LOOP]))
     lab.start_all()

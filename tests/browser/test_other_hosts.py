@@ -73,6 +73,7 @@ def test_a_view_needs_no_class_or_attribute_of_its_host(host: EditorPage):
     expect(host.page.locator("[data-theme=dark]")).to_have_count(len(CELLS))
 
 
+@pytest.mark.weekly_except("light-dark")
 @pytest.mark.parametrize(("theme", "ground"), PAIRINGS)
 def test_live_and_saved_views_can_be_read(host: EditorPage, theme: str, ground: str):
     host.use_colours(theme, ground)
@@ -91,6 +92,7 @@ def test_live_and_saved_views_can_be_read(host: EditorPage, theme: str, ground: 
     assert not faint, str(faint)
 
 
+@pytest.mark.weekly_except("dark-light")
 @pytest.mark.parametrize(("theme", "ground"), [("dark", "light"), ("light", "dark")])
 def test_tabs_and_panels_can_be_read_on_a_background_that_differs_from_the_theme(host, theme: str, ground: str):
     host.use_colours(theme, ground)

@@ -87,6 +87,7 @@ def test_a_cell_that_is_continued_gets_its_outputs(lab: Lab, gate):
     assert saved_outputs(lab) == ["begin", "reading", "sum 6", "<Figure", "3"]
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(600)  # Writing the rows takes a minute on a busy machine.
 def test_a_million_rows_are_sorted_filtered_copied_and_downloaded(lab: Lab):
     cell = "%%mpreg_workflow -o run\nsales = load(1_000_000)\nmore = load(1_000_001)\nn = len(sales) + len(more)"
@@ -116,6 +117,7 @@ def test_a_million_rows_are_sorted_filtered_copied_and_downloaded(lab: Lab):
     expect(tab).to_contain_text("run['more'].to_csv(")
 
 
+@pytest.mark.weekly
 def test_a_third_parameter_has_a_menu_and_is_saved_as_panels(lab: Lab):
     cells = [
         SETUP.format(flags=""),
@@ -146,6 +148,7 @@ def test_a_third_parameter_has_a_menu_and_is_saved_as_panels(lab: Lab):
     lab.screenshot("three_saved")
 
 
+@pytest.mark.weekly
 def test_a_view_gets_its_own_code_if_the_page_lacks_the_shared_one(lab: Lab):
     lose = "from mpreg_lab.notebook import widgets\nfor code in widgets._codes.values():\n    code.comm.close()"
     workflow = "%%mpreg\nn = pow(2, 3)"

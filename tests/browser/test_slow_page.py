@@ -77,6 +77,7 @@ def test_the_view_of_a_cluster_catches_up_after_a_slow_load(slow_lab: Lab):
     expect(view).to_contain_text("latecomer")
 
 
+@pytest.mark.weekly
 def test_a_new_view_only_replaces_the_style_sheet_if_it_has_another_one(lab: Lab, gate):
     upgrade = "from mpreg_lab.notebook.widgets.run_view import RunView\nRunView._css += '.mpreg-run { tab-size: 3 }'"
     workflow = WORKFLOW.format((1, 2))

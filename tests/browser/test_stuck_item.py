@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from playwright.sync_api import expect
 
 from tests.browser.lab import Lab, notebook_of
@@ -24,6 +25,7 @@ texts[4999] = "<img src=x>" + "a" * 50 + "!"
 CELLS = [SETUP, "results = cluster.map(check, texts)\nresults", "print('the kernel is free')", "list(results)"]
 
 
+@pytest.mark.weekly
 def test_a_stuck_item_has_its_value_its_clock_and_its_stack(lab: Lab):
     lab.open("stuck.ipynb", notebook_of([*CELLS, "%mpreg profile check[3]"]))
     lab.start_all()

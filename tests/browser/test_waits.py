@@ -124,6 +124,7 @@ def test_the_line_counts_cached_items_and_says_once_that_the_cache_needs_a_store
     assert "end of the run was not saved" not in saved_text(lab, 3)
 
 
+@pytest.mark.weekly
 def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):
     detached = "%%mpreg_workflow --detach -o first\na = fit(3, 'open')"
     waiting = "%%mpreg_workflow\nb = [fit(i) for i in (2, 3)]"
@@ -145,6 +146,7 @@ def test_a_reloaded_page_shows_a_waiting_cell_live_and_saves_its_end(lab: Lab):
     lab.screenshot("reloaded")
 
 
+@pytest.mark.weekly
 def test_a_view_appears_if_it_is_restored_just_as_jupyterlab_stops_waiting_for_it(lab: Lab):
     lab.open("late.ipynb", notebook_of([SETUP, "%%mpreg_workflow\nb = [fit(i) for i in (2, 3)]"]))
     lab.start_all()

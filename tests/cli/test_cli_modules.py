@@ -46,6 +46,7 @@ def folder(tmp_path, monkeypatch):
     sys.modules.pop("job_steps", None)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("flags", [[], pytest.param(["--processes"], marks=pytest.mark.slow)])
 def test_a_job_calls_the_lambdas_and_objects_of_its_module(tmp_path, flags):
     (tmp_path / "job_steps.py").write_text(CALLABLES)

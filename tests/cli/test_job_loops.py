@@ -163,6 +163,7 @@ def test_a_loop_that_times_out_has_failed(job: Job, words: tuple[str, ...]):
     assert "0.3 s" in err
 
 
+@pytest.mark.weekly
 @pytest.mark.python(3, 15)
 def test_sigterm_ends_a_loop_and_a_job_needs_no_ipython(job: Job):
     Path("flow").write_text("found = []\nwhile len(found) < N:\n    found.append(fit(len(found)))\n    wait('go')")

@@ -51,6 +51,7 @@ def seen(folder: Path) -> list[str]:
     return (folder / "seen").read_text().split()
 
 
+@pytest.mark.weekly_except("package")
 @pytest.mark.parametrize(
     ("modules", "functions"),
     [
@@ -73,6 +74,7 @@ def test_no_process_executes_a_module_with_the_default(job, tmp_path, modules, f
     assert len(seen(tmp_path)) > 1
 
 
+@pytest.mark.weekly
 def test_a_node_that_replaces_a_crashed_one_has_the_value(job, tmp_path):
     crashing = """
 def nodes():
@@ -165,6 +167,7 @@ def test_a_name_that_is_declared_as_global_is_refused_before_the_module_uses_it(
     assert not (tmp_path / "used").exists()
 
 
+@pytest.mark.weekly
 def test_the_cache_tells_the_values_of_an_installed_module_apart(job):
     modules = {"site-packages/steps.py": LOGGING + USING}
 

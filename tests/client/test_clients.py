@@ -157,6 +157,7 @@ def test_using_a_closed_client_is_an_error(cluster):
         assert str(caught.value) == "the client was closed. Create another one: Client(url, token=...)"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_clients_that_were_not_closed_are_garbage_collected(cluster):
     def left() -> list[threading.Thread]:

@@ -40,6 +40,7 @@ def pyright(folder):
     }
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("checker", [pyright, pytest.param(mypy, marks=pytest.mark.weekly)])
 @pytest.mark.timeout(900)  # Without a cache, mypy reads all libraries, which takes minutes on a busy machine.

@@ -199,6 +199,7 @@ def test_a_restart_by_a_timeout_is_reported(is_guest):
     assert "node-1 restarts after a timeout" in [fault.text for fault in load.faults]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("warm_up", [0, 0.01])  # With one, the first request finds that the nodes have the function.
 def test_functions_and_settings_are_captured_once(monkeypatch, warm_up):

@@ -77,6 +77,7 @@ def test_a_notebook_runs_as_a_job_and_shares_its_cache_with_an_open_one(shops: P
     assert "5 steps: 5 cached" in watched
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_job_and_an_open_notebook_reuse_the_results_of_each_other(shops: Path):
     workflow = f"{WORKFLOW}\nmean = sum(row['revenue'] for row in rows) / shops"
@@ -119,6 +120,7 @@ def test_papermill_passes_parameters_saves_pictures_and_stops_at_a_failure(shops
     assert "division by zero" in failed.outputs[-1].evalue
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(("argument", "expected"), [("0", 0), ("'no data'", 1)])
 def test_papermill_ends_at_an_exit_as_in_a_plain_cell(shops: Path, argument: str, expected: int):

@@ -4,10 +4,13 @@ import os
 import subprocess
 import sys
 
+import pytest
+
 from tests.docs.pages import ROOT, blocks
 from tests.support.paid_service import PaidService
 
 
+@pytest.mark.weekly
 def test_the_recipe_pays_once_for_each_text_also_after_a_restart(tmp_path):
     (recipe,) = [
         block.text

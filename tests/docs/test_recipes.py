@@ -46,6 +46,7 @@ def test_each_recipe_fits_on_a_screen_and_defines_all_its_names(tmp_path: Path):
     assert checked.returncode == 0, checked.stdout
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_each_node_loads_the_model_once_and_sees_its_own_device(tmp_path: Path):
     check = """

@@ -66,6 +66,7 @@ def test_each_saved_edge_joins_two_boxes_and_each_saved_chart_has_a_caption():
     assert [text for text in captions if not re.search("Highest .* Lowest|are tied", text)] == []
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "name", [pytest.param("01_first_workflow", marks=pytest.mark.weekly), "03_dependencies_and_references"]

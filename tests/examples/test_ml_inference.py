@@ -116,6 +116,7 @@ def test_the_same_seed_gives_the_same_report_in_processes_too(run: Run):
     assert run_it(where=where, processes=True)["report"] == run["report"]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_steps_on_threads_do_not_race_for_the_filters_of_warnings():
     interval_s = sys.getswitchinterval()
@@ -131,6 +132,7 @@ def test_steps_on_threads_do_not_race_for_the_filters_of_warnings():
     assert [str(each.message) for each in warned] == []
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_another_seed_gives_another_split(run: Run):
     assert run_it(seed=1)["report"] != run["report"]

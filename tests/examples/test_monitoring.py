@@ -70,6 +70,7 @@ def test_a_leak_a_slow_a_hanging_and_a_dead_node_are_distinguished():
     assert {check.node: check.why for check in again.checks}["mail"] == "not in the cluster"
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_node_that_comes_back_is_healthy_again():
     with LocalCluster(nodes(), processes=True) as cluster:

@@ -88,6 +88,7 @@ def test_every_order_ends_as_stock_and_card_allow(cluster: LocalCluster, shop: S
     assert rows(shop, "inventory", f"SELECT opening, sold FROM stock WHERE product = '{EMPTY[0]}'") == [(0, 0)]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_nothing_is_lost_and_nothing_done_twice_when_nodes_are_killed(shop: Shop):
     with LocalCluster(nodes(), processes=True) as cluster:
@@ -106,6 +107,7 @@ def test_nothing_is_lost_and_nothing_done_twice_when_nodes_are_killed(shop: Shop
     assert day.restarted >= sum(day.books.again.values())
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_services_that_fail_after_their_work_are_asked_again_and_do_it_once(cluster: LocalCluster, shop: Shop):
     def unsteady(function: Callable[..., Any]) -> Callable[..., Any]:

@@ -213,6 +213,7 @@ def loop_and_facts(checker):
     return program, [outcome.facts for outcome in checker.observe(program)]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("change", "aspect", "text"),

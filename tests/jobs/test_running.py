@@ -52,6 +52,7 @@ def test_a_job_saves_a_copy_with_its_graphs_and_reports_partial_results(capsys):
     assert not permissions.others_can_use(Path("project/a.out.ipynb"))
 
 
+@pytest.mark.weekly
 def test_a_failure_ends_the_job_and_keeps_the_outputs_and_the_report(capsys):
     write(
         "a.ipynb", f"{ON_THREADS}\nprint('first', end='')", "%%mpreg\nq = divmod(1, 0)  # <b>", "print('not reached')"
@@ -177,6 +178,7 @@ def test_a_workflow_file_can_be_detached_too(capsys):
     assert "last: done" in records.read_log(latest())
 
 
+@pytest.mark.weekly
 def test_a_job_of_a_notebook_outlives_it_and_a_new_kernel_shows_its_graph():
     itself = "%mpreg job long.ipynb\n%mpreg jobs wait long.ipynb"
     write("long.ipynb", f"{GATE}%load_ext mpreg_lab\n{itself}", "%%mpreg_parallel\nfirst = 1\nlast = wait_for('go')")

@@ -59,6 +59,7 @@ def knowing(folder: Path) -> set[str]:
     return {way for way, knows in json.loads((folder / "answers.json").read_bytes()).items() if knows}
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_one_line_teaches_both_magics_map_and_futures_a_method(tmp_path):
     package = shutil.copytree(Path(mpreg_lab.__file__).parent, tmp_path / "mpreg_lab")

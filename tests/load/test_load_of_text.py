@@ -32,6 +32,7 @@ def nodes(**options):
     return LocalCluster({"a": ["cpu"], "b": ["gpu"]}, **options)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_text_runs_with_its_names(tmp_path, processes):
     names = {"extract": extract, "note": note, "uuid": uuid, "FACTOR": FACTOR, "path": tmp_path / "seen"}

@@ -98,6 +98,7 @@ def url() -> Iterator[str]:
         server.shutdown()
 
 
+@pytest.mark.weekly
 def test_both_magics_find_their_results_in_a_new_kernel_even_if_the_nodes_were_running_before():
     cells = (
         "%%mpreg_workflow --always\nfirst = fit(0)",
@@ -115,6 +116,7 @@ def test_both_magics_find_their_results_in_a_new_kernel_even_if_the_nodes_were_r
     assert sys.platform == "win32" or default_store().folder.stat().st_mode & 0o077 == 0
 
 
+@pytest.mark.weekly
 def test_a_job_and_a_cluster_with_the_cache_share_the_store_of_their_directory(monkeypatch: pytest.MonkeyPatch):
     Path("job.mpreg").write_text("a = fit(1)")
     job = "-m", "mpreg_lab", "run", "job.mpreg", "--functions", "steps.py", "--cache", "--json"
@@ -142,6 +144,7 @@ def test_nothing_is_written_for_those_who_do_not_ask_for_the_cache_or_refuse_a_s
     assert not list(Path(os.environ["MPREG_CACHE_HOME"]).iterdir())
 
 
+@pytest.mark.weekly_except("dask")
 @pytest.mark.parametrize(
     "start",
     ["", "from mpreg_lab import DaskCluster\ndask = DaskCluster(1, processes=False)"],
@@ -168,6 +171,7 @@ def test_clearing_the_cache_without_a_cluster_drops_the_downloads_that_the_noteb
     assert [line[-1] for line in out.splitlines() if line.startswith("got")] == ["1", "1", "2"], out
 
 
+@pytest.mark.weekly
 def test_a_named_store_keeps_a_download(url: str):
     cells = "%mpreg start 1 --store runs", f"%%mpreg_workflow --cache\nreply = fetch('{url}')", "print('got', reply)"
 
@@ -175,6 +179,7 @@ def test_a_named_store_keeps_a_download(url: str):
     assert "got reply 1" in kernel(*cells)
 
 
+@pytest.mark.weekly_except("")
 @pytest.mark.parametrize("named", ["", "runs"])
 def test_the_commands_work_in_a_new_kernel_before_any_cluster_runs(named: str, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("MPREG_STORE", named)
@@ -193,6 +198,7 @@ def test_the_commands_work_in_a_new_kernel_before_any_cluster_runs(named: str, m
     assert "and 0 runs." in python("-m", "mpreg_lab", "store", "--clear")
 
 
+@pytest.mark.weekly
 def test_a_cache_folder_that_cannot_be_written_is_named_and_costs_no_value(monkeypatch: pytest.MonkeyPatch):
     Path("file").touch()
     monkeypatch.setenv("MPREG_CACHE_HOME", str(Path("file").absolute()))
@@ -204,6 +210,7 @@ def test_a_cache_folder_that_cannot_be_written_is_named_and_costs_no_value(monke
     assert new_calls() == ["fit 1"]
 
 
+@pytest.mark.weekly
 def test_a_node_keeps_its_cache_in_the_store_of_the_environment(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setenv("MPREG_STORE", "runs")
     Path("job.mpreg").write_text("a = fit(1)")

@@ -28,6 +28,7 @@ assert "mpreg_lab.notebook.display.progress_display" in sys.modules
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_cell_shows_its_progress_under_nbval_and_passes_without_having_saved_it(tmp_path: Path):
     (tmp_path / "waiting.py").write_text(SLOW_LOOP)
@@ -120,6 +121,7 @@ NOTES_OF_LOADS = [
 ]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_notes_of_load_tests_are_not_compared(tmp_path: Path):
     notebook = execute(new_notebook(cells=[new_code_cell(cell) for cell in NOTES_OF_LOADS]), tmp_path)
@@ -149,6 +151,7 @@ REAL_DIFFERENCES = {
 """Edits of the cells in the notebooks with stages, by their numbers."""
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_stages_are_not_compared_but_lines_and_results_are(tmp_path: Path):
     for path in Path(__file__).parent.glob("stages_by_*.ipynb"):
@@ -194,6 +197,7 @@ def test_the_figures_of_a_cell_pass_wherever_its_loop_has_run(tmp_path: Path):
     assert "4 passed" in ran.stdout, ran.stdout
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_warning_of_a_line_in_the_notebook_is_compared_without_the_file_of_its_cell(tmp_path: Path):
     warns = "%%mpreg_workflow\nwarnings.warn('low rate');"

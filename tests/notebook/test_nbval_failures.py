@@ -48,6 +48,7 @@ run"""
 """As in a slow cell, the saved view takes the place of a note, whose metadata cannot change."""
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_each_cell_passes_until_a_setting_changes_its_view(tmp_path):
     cells = [new_code_cell(code, metadata={"tags": ["raises-exception"]}) for code in RAISING]

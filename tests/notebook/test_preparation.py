@@ -206,6 +206,7 @@ def test_a_change_between_cells_replaces_the_template(cell: Cell, change: str):
     cell(f"assert replaced != template and found == [(replaced, {expected})] * 2, (template, replaced, found)")
 
 
+@pytest.mark.weekly_except("installed package")
 @pytest.mark.parametrize("change", ["variable that Python reads", "directory", "edited module", "installed package"])
 def test_a_change_just_before_the_start_reaches_the_nodes(cell: Cell, change: str):
     code, shown, expected, undo = CHANGES[change]
@@ -270,6 +271,7 @@ if "mpreg node" in pathlib.Path("/proc/self/cmdline").read_text():
 IMPORT_SLOWLY = "import scipy\nuntil(pathlib.Path('importing').exists)\n[template] = children()"
 
 
+@pytest.mark.weekly
 def test_a_cell_waits_for_the_imports_of_the_template_and_their_variables_are_no_difference(tmp_path: Path):
     (tmp_path / "scipy.py").write_text(SLOW_LIBRARY)
     with notebook(tmp_path, "%load_ext mpreg_lab") as cell:
@@ -288,6 +290,7 @@ def test_a_cell_waits_for_the_imports_of_the_template_and_their_variables_are_no
         cell("assert on_nodes(lambda: (born() == template, os.environ['SET_BY_IMPORT'])) == [(False, 'otherwise')] * 2")
 
 
+@pytest.mark.weekly
 def test_a_cell_does_not_wait_for_libraries_that_it_does_not_use(tmp_path: Path):
     (tmp_path / "scipy.py").write_text(SLOW_LIBRARY)
     with notebook(tmp_path, "import scipy") as cell:
@@ -299,6 +302,7 @@ def test_a_cell_does_not_wait_for_libraries_that_it_does_not_use(tmp_path: Path)
         """)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("state", ["template = ready()", IMPORT_SLOWLY], ids=["ready", "importing"])
 def test_the_template_ends_with_a_killed_kernel(tmp_path: Path, state: str):
     (tmp_path / "scipy.py").write_text(SLOW_LIBRARY)
@@ -340,6 +344,7 @@ sys.meta_path.insert(0, Finder())
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize(("flag", "importer"), [("", "mpreg-widgets"), ("--plain", "None")])
 def test_a_first_cell_imports_widgets_while_its_nodes_start_and_only_if_it_shows_them(
     tmp_path: Path, flag: str, importer: str

@@ -8,6 +8,7 @@ from tests.oracle.ahead import compare
 from tests.support.fast_nodes import send_all_calls
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(900)
 @pytest.mark.filterwarnings("ignore:Output cache limit")  # One shell shows over 1,000 values.
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.weekly)], ids=str)

@@ -31,6 +31,7 @@ def check(*arguments, timeout_s):
     return count
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("flags", [[], ["--assign"]], ids=["bare", "assign"])
 def test_a_seeded_sample_gives_the_values_of_python(flags):

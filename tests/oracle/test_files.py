@@ -10,6 +10,7 @@ from tests.oracle import files
 shell = test_magics.shell
 
 
+@pytest.mark.weekly_except("threads-workflow", "processes-parallel")
 @pytest.mark.parametrize("magic", files.MAGICS)
 @pytest.mark.parametrize(
     ("nodes", "seeds"),

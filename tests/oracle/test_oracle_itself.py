@@ -38,6 +38,7 @@ def test_a_value_whose_state_is_hidden_is_not_described():
         describe(iter([1]))
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_seeds_reach_all_kinds():
     facts = {fact.split(": ", 1)[-1] for seed in range(3000) for fact in generate(seed).summary.split("; ")}
@@ -94,6 +95,7 @@ def test_only_an_error_with_the_listed_words_replaces_a_result():
     assert not is_accepted(Outcome(["1"], BrokenPromiseError("lock"), []), error_words=["lock"])
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_kernel_reports_each_kind_of_failure_and_continues():
     def program(seed, *sessions):

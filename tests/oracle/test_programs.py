@@ -41,6 +41,7 @@ def test_programs_give_the_results_of_plain_python(seeds):
     check([program for program in programs if not starts_slowly(program)])
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize(
     "seeds", [(0, 1, 2, 3, 922, 923), pytest.param(range(4, 120), marks=pytest.mark.weekly)], ids=str
@@ -51,6 +52,7 @@ def test_each_version_of_a_replaced_value_stays_as_it_was(seeds):
     assert not run_batch(programs).failed, "python -m tests.oracle.search --versions --seed N"
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("seeds", [range(100, 120), pytest.param(range(300), marks=pytest.mark.weekly)], ids=str)
 def test_sets_shared_rows_and_attributes_give_the_results_of_plain_python(seeds):
@@ -59,6 +61,7 @@ def test_sets_shared_rows_and_attributes_give_the_results_of_plain_python(seeds)
     assert not run_batch(batches(programs)[0]).failed, "python -m tests.oracle.search --copies --seed N"
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(600)
 def test_cells_call_placed_functions_on_their_node_or_warn():
     programs = [generate(seed) for seed in range(5, 400, 6)]

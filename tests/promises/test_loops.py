@@ -513,8 +513,8 @@ def test_a_timeout_ends_a_stuck_item(loop):
 
 
 # A thread cannot be ended, and on Dask the time counts from when a worker takes the task.
+@pytest.mark.weekly_except("parallel_map-function-processes-measured")
 @promise(without=FEW_OPTIONS, clusters=("processes",), slow=True)
-@pytest.mark.weekly
 def test_the_timeout_of_a_stuck_item_costs_no_other(loop):
     def work(item):
         if value(item) == BAD:

@@ -11,7 +11,7 @@ import pytest
 from tests.support.environments import ROOT
 from tests.support.tiers import CENTRAL, INTEGRATION
 
-EACH_COMMIT = ["workflow", "demo", "check", "light", "gate", "slow", "browser", "models"]
+EACH_COMMIT = ["workflow", "demo", "check", "light", "gate", "slow", "browser"]
 TESTS = """
 import pytest
 def test_plain(): ...
@@ -20,13 +20,19 @@ def test_slow(): ...
 @pytest.mark.weekly
 def test_weekly(): ...
 """
+CASES = """
+import pytest
+@pytest.mark.weekly_except({!r})
+@pytest.mark.parametrize("case", ["a", "b", "c"])
+def test_cases(case): ...
+"""
 
 
-def run_pytest(folder, *arguments, further_files=()):
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n integration\n slow\n weekly")
+def run_pytest(folder, *arguments, further_files=(), text=TESTS):
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n integration\n slow\n weekly\n weekly_except")
     for name in ("unit/test_unit.py", "cluster/test_cluster.py", *further_files):
         (folder / "tests" / name).parent.mkdir(parents=True, exist_ok=True)
-        (folder / "tests" / name).write_text(TESTS)
+        (folder / "tests" / name).write_text(text)
     environment = os.environ | {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTEST_ADDOPTS": ""}
     command = [sys.executable, "-m", "pytest", "-p", "tests.support.tiers", "-rp", *arguments]
     return subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, check=False)
@@ -80,6 +86,23 @@ def test_the_tests_that_download_models_run_only_by_name(arguments, passed, tmp_
     done = run_pytest(tmp_path, *arguments, further_files=["models/test_models.py"])
 
     assert re.findall(r"PASSED \S+models.py::test_(\w+)", done.stdout) == passed.split()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "passed"),
+    [([], "b"), (["--runweekly", "-m", "weekly"], "a c"), (["tests/unit/test_unit.py::test_cases[c]"], "c")],
+)
+def test_the_cases_that_a_mark_does_not_name_are_weekly(arguments, passed, tmp_path):
+    done = run_pytest(tmp_path, *arguments, text=CASES.format("b"))
+
+    assert re.findall(r"PASSED \S+unit.py::test_cases\[(\w)", done.stdout) == passed.split()
+
+
+def test_a_mark_that_names_a_missing_case_is_refused(tmp_path):
+    done = run_pytest(tmp_path, text=CASES.format("d"))
+
+    assert done.returncode == pytest.ExitCode.USAGE_ERROR
+    assert "test_cases[d]" in done.stderr
 
 
 def test_a_test_of_a_later_tier_names_the_flag(tmp_path):
@@ -151,8 +174,7 @@ def run_ci(folder, failing, *arguments):
         ("tests.gate", ["gate"]),
         ("--ignore", ["slow"]),
         ("--collect-only", ["light"]),
-        ("pytest", ["light", "slow", "browser", "models"]),
-        ("torch==", ["models"]),
+        ("pytest", ["light", "slow", "browser"]),
     ],
 )
 def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, tmp_path):
@@ -166,7 +188,7 @@ def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, 
 def test_the_end_of_the_log_repeats_what_has_failed(tmp_path):
     done = run_ci(tmp_path, "tests.gate")
 
-    end = done.stdout.partition("=== models\n")[2]
+    end = done.stdout.partition("=== browser\n")[2]
     assert end.startswith("--- the end of gate, which has failed\npython -m tests.gate check\n\nMinutes:")
 
 

@@ -50,6 +50,7 @@ def copy(line: Line, either: Line | Numbered, numbered: Numbered, box: Box[int],
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_exactly_the_copies_with_wrong_fields_are_rejected(tmp_path: Path):
     (tmp_path / "program.py").write_text(PROGRAM, encoding="utf-8")

@@ -167,6 +167,7 @@ def play(simulation: Simulation, seed: int) -> None:
             assert client.run(Workflow(whole), timeout=5.0).results == {name: name for name in nodes}
 
 
+@pytest.mark.weekly
 @pytest.mark.filterwarnings("ignore::RuntimeWarning")
 @pytest.mark.parametrize("first", [0, *[pytest.param(n, marks=pytest.mark.weekly) for n in range(25, SEEDS, 25)]])
 def test_drawn_calls_never_exceed_the_amounts_and_free_them_however_they_end(first):
@@ -178,6 +179,7 @@ def test_drawn_calls_never_exceed_the_amounts_and_free_them_however_they_end(fir
             raise
 
 
+@pytest.mark.weekly
 def test_a_large_request_is_not_starved_by_endless_small_ones_of_any_client():
     def scenario(simulation: Simulation, seed: int) -> None:
         chance = random.Random(seed)

@@ -167,6 +167,7 @@ def test_without_a_relay_silence_means_that_the_other_side_is_busy():
     simulated(scenario, is_hidden=True)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(("away_s", "survives"), [(3400, True), (3700, False)])
 def test_a_run_waits_an_hour_for_a_closed_laptop_whose_tunnel_has_ended(away_s, survives):

@@ -19,6 +19,7 @@ def helps(service, found, load):
     return mean_latency_s(measured(relieved(longer, found))) <= 0.9 * mean_latency_s(measured(longer))
 
 
+@pytest.mark.weekly
 @pytest.mark.timeout(1200)  # The weekly one takes four minutes on an idle machine.
 @pytest.mark.parametrize(
     ("count", "relieves"),

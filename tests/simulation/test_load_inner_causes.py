@@ -15,6 +15,7 @@ from .test_load_verdicts import step
 THREE = {"a": [], "b": [], "c": []}
 
 
+@pytest.mark.weekly_except("1-16-0.5-search")
 @pytest.mark.parametrize("load", [{"callers": (1, 4, 16), "seconds": 2}, {"rate": "auto"}], ids=["callers", "search"])
 @pytest.mark.parametrize(("size", "slots", "spread"), [(1, 2, 0), (1, 16, 0.5), (3, 3, 0.2)])
 def test_a_lock_or_a_pool_is_not_taken_for_slots(load, size, slots, spread):
@@ -40,6 +41,7 @@ def test_a_pool_in_an_async_function_is_named():
     assert simulated(scenario).bottleneck.cause == "lock"
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("spread", [0, 0.9])
 def test_slots_stay_slots_with_several_levels(spread):
     found = load_of(slots=2, kwargs=lambda _: {"seconds": varying(0.05, spread)}, callers=(1, 2, 4, 16), seconds=2)
@@ -86,6 +88,7 @@ def test_a_pool_of_slow_calls_has_no_capacity_above_its_own():
     assert 1.85 <= load_of(lambda: runtime.sleep(seconds()), slots=4, rate="auto").capacity <= 2.04
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize(
     ("seconds", "limit", "said"), [(0.2, "p99<300ms", "No rate is kept"), (4, "p99<60s", "too few requests to tell")]
 )
@@ -164,6 +167,7 @@ def test_a_capacity_is_a_rate_that_the_last_probe_has_kept():
     assert load.frame()[["rate", "keeps_up"]].values.tolist()[-1] == [load.capacity, True]
 
 
+@pytest.mark.weekly
 def test_a_cluster_that_never_stops_slowing_down_has_no_capacity_above_its_last():
     calls, seconds = itertools.count(), []
 

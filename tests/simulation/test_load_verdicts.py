@@ -213,6 +213,7 @@ def test_a_spike_leaves_its_backlog_to_the_next_level():
 # --- the capacity ---
 
 
+@pytest.mark.weekly_except("0.25-3-0-24")
 @pytest.mark.parametrize(
     ("seconds", "slots", "warm_up", "capacity"), [(0.05, 1, 0.5, 40), (0.25, 3, 0, 24), (2, 2, 0.5, 2)]
 )

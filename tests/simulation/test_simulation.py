@@ -26,6 +26,7 @@ def test_a_hundred_seeds_violate_no_guarantee(first, count):
     assert found.returncode == 0, found.stdout + found.stderr
 
 
+@pytest.mark.weekly
 def test_a_seed_gives_the_same_history_in_every_process():
     one, other = (hunt("--seed", "0", "--frames") for _ in range(2))
 
@@ -34,6 +35,7 @@ def test_a_seed_gives_the_same_history_in_every_process():
     assert "p0 does Submit" in one.stdout
 
 
+@pytest.mark.weekly
 def test_a_deleted_future_keeps_its_result_for_a_workflow_whose_steps_overtake_the_start_of_their_run():
     found = hunt("--seed", "5064", *ALL_ARE_BRIEF)
 

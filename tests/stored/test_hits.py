@@ -38,6 +38,7 @@ def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_work.py", release, way, tmp_path, doubtful=doubtful)
 
 
+@pytest.mark.weekly_except("1.5.0-processes")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", ["ef127d35", "e904599d", *SINCE_1_1])
 def test_cached_results_are_hits_whether_credentials_have_counted_or_not(release, way, tmp_path):
@@ -50,6 +51,7 @@ def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
 
 
+@pytest.mark.weekly_except("1be54e67-processes")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", ["1be54e67", *mostly_weekly(["ef127d35", "1.0.0", *SINCE_1_1])])
 def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(release, way, tmp_path):
@@ -60,11 +62,13 @@ def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(rel
     assert_hits("cached_cells.py", release, way, tmp_path, wrong, doubtful)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("release", mostly_weekly(["1be54e67", "ef127d35", "1.0.0", *SINCE_1_1]))
 def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_path):
     assert_hits("cached_assignments.py", release, "processes", tmp_path)
 
 
+@pytest.mark.weekly_except("1.5.0")
 @pytest.mark.parametrize("release", ["1.0.0", *SINCE_1_1])
 def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tmp_path):
     assert_hits("cached_logs.py", release, "processes", tmp_path)
@@ -82,6 +86,7 @@ def test_a_new_field_or_event_of_cached_iterations_gets_a_new_format():
     assert f"format-{FORMAT}" in WITH_ITERATIONS
 
 
+@pytest.mark.weekly_except("cached_iterations.py")
 @pytest.mark.parametrize("program", [program for program in FOLDERS if program != "kept_calls.py"])
 def test_the_cache_of_an_older_python_opens_and_gets_the_same_values(program, tmp_path):
     assert_hits(program, "fa53dd61", "processes", tmp_path, python="3.11")

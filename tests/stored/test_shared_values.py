@@ -52,6 +52,7 @@ def refuse_links(monkeypatch, number=errno.EPERM, allowed=0):
     monkeypatch.setattr(Path, "hardlink_to", limited)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_unchanged_runs_do_not_grow_the_store_and_have_all_results_after_a_restart(processes, store):
     @dataclass
@@ -181,6 +182,7 @@ def test_changing_a_loaded_array_changes_no_other(store):
     assert np.array_equal(store.value("run", 0).value(), DATA)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("value", [DATA, {"rows": list(range(100_000))}], ids=["array", "list"])
 def test_a_value_that_leaves_memory_uses_the_file_of_the_store_and_outlives_it(value, store, tmp_path):
     use_existing_files(store.cache.shared.find)

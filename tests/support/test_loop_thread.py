@@ -31,6 +31,7 @@ begun.wait()
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_end_does_not_wait_for_a_step_that_ignores_its_cancellation():
     for end in ("cluster.stop()", ""):  # An empty one: the program ends by itself.

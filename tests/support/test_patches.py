@@ -70,6 +70,7 @@ for _ in range(2):
 """
 
 
+@pytest.mark.weekly
 def test_importing_changes_nothing_and_the_last_cluster_restores_everything():
     done = subprocess.run([sys.executable, "-c", BEFORE_AND_AFTER], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stderr

@@ -60,6 +60,7 @@ def folder(tmp_path_factory):
     return folder
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("way", ["threads", "processes"])
 def test_work_goes_on_and_each_lost_feature_is_named_once(folder, way):
     environment = {**os.environ, "PYTHONPATH": str(folder)}

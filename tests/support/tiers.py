@@ -4,6 +4,8 @@
     pytest --runslow      also the other integration tests, and the tests with the mark `slow`
     pytest --runweekly    also the tests with the mark `weekly`
 
+The mark `weekly_except(*ids)` makes the other cases of a parametrized test weekly.
+
 A file that is named on the command line runs whole. A named folder of integration tests needs no flag either, except
 for its slow and weekly tests. No tier has the folder `models`, which needs downloads.
 """
@@ -99,6 +101,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     paths = {item.path for item in items}
     whole = {path for path in paths if path.resolve() in named}
     integration = {path for path in paths if _is_integration(path, config)}
+    _mark_weekly_cases(items, config)
     marks = _marks_left_out(config)
     chosen, left_out = [], []
     for item in items:
@@ -110,6 +113,21 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
             left_out.append(item)
     items[:] = chosen
     config.hook.pytest_deselected(items=left_out)
+
+
+def _mark_weekly_cases(items: list[pytest.Item], config: pytest.Config) -> None:
+    wanted, found = set(), set()
+    for item in items:
+        if mark := item.get_closest_marker("weekly_except"):
+            cases = {f"{item.nodeid.partition('[')[0]}[{case}]" for case in mark.args}
+            wanted |= cases
+            found.add(item.nodeid)
+            if item.nodeid not in cases:
+                item.add_marker("weekly")
+    has_single_cases = config.getoption("lf", False) or any("[" in argument for argument in config.args)
+    # After a case was renamed, the whole test would silently be weekly.
+    if wanted - found and not has_single_cases:
+        raise pytest.UsageError(f"weekly_except names cases that do not exist: {', '.join(sorted(wanted - found))}")
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, exitstatus: int, config: pytest.Config) -> None:

@@ -18,6 +18,7 @@ COUNTING = "import pathlib\nwith pathlib.Path(__file__).with_name('starts').open
 THREAD = "import threading\nthreading.Thread(target=threading.Event().wait, daemon=True).start()\n"
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize(
     ("customize", "starts_on_linux"), [(COUNTING, 1), (COUNTING + THREAD, 3)], ids=["plain", "thread"]
 )
@@ -60,6 +61,7 @@ except KeyboardInterrupt:
 """
 
 
+@pytest.mark.weekly_except("not needed")
 @pytest.mark.parametrize(
     ("before", "during_import", "printed"),
     [

@@ -82,6 +82,7 @@ def test_messages_name_the_leaked_resources(tmp_path: Path):
         assert line in outcome.text, line
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_leak_can_be_a_warning(tmp_path: Path):
     outcome = run(tmp_path, LEAKING, "mpreg_leaks = warn\n", "-W", "default::mpreg_lab.testing.LeakWarning")
@@ -90,6 +91,7 @@ def test_a_leak_can_be_a_warning(tmp_path: Path):
     assert "LeakWarning: test_it.py::test_thread: the test leaked:" in outcome.text
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_check_can_be_disabled(tmp_path: Path):
     (tmp_path / "off").mkdir()
@@ -122,6 +124,7 @@ def test_a_loop_on_the_cluster_of_an_earlier_test(no_leaks):
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_cluster_of_parallel_map_is_no_leak(tmp_path: Path):
     outcome = run(tmp_path, LOOPS)
@@ -279,6 +282,7 @@ def test_end():
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.dask
 def test_the_template_and_the_threads_of_libraries_are_no_leaks_unless_they_run_code_of_the_test(tmp_path: Path):
@@ -303,6 +307,7 @@ async def test_it(lab_cluster, recorder):
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_leaks_are_not_reported_after_an_interrupt(tmp_path: Path):
     outcome = run(tmp_path, INTERRUPTED)

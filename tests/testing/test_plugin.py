@@ -34,6 +34,7 @@ def project(folder: Path, ini: str, *, mark: str = "", conftest: str = "") -> Pa
     return folder
 
 
+@pytest.mark.weekly_except("a loop for the module")
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("ini", "mark", "conftest", "plugins"),
@@ -64,6 +65,7 @@ def test_the_samples_run_as_written(tmp_path: Path, ini: str, mark: str, conftes
     assert outcome.counts == {"passed": 5}, outcome.text
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_samples_run_in_parallel_in_any_order_and_again(tmp_path: Path):
     folder = project(tmp_path, AUTO)

@@ -64,6 +64,7 @@ follow_imports_for_stubs = True
 """The project uses no type of these libraries, and reading them would take two thirds of the time."""
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.timeout(900)  # Without a cache, mypy reads the whole package, which takes minutes on a busy machine.
 def test_a_project_that_uses_the_plugin_is_checked_strictly(tmp_path: Path):

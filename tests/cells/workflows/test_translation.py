@@ -465,6 +465,7 @@ def test_only_edited_lines_and_their_dependents_run_again(cluster, notebook):
     assert computed(text.replace("a, 2", "a, 3")) == {"c", "(if c: …)", "d"}
 
 
+@pytest.mark.weekly
 def test_lines_that_draw_one_figure_save_that_figure(cluster, notebook):
     text = "a = load()\nfig, ax = plt.subplots()\nax.hist(a)\nplt.title('a')\nplt.savefig('a.png')\nplt.close()"
     execute(f"import matplotlib.pyplot as plt\n{text.replace('a.png', 'b.png')}", notebook)

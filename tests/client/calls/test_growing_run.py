@@ -228,6 +228,7 @@ def test_a_growing_run_can_be_cancelled_and_has_a_time_limit(cluster, tmp_path):
     Path(names["path"]).touch()
 
 
+@pytest.mark.weekly
 def test_a_change_of_a_step_does_not_copy_all_others(cluster):
     cluster.register(report, name="report")
     run = grown(cluster, "parts = split(100)\ncounts = [count(p) for p in parts]\nlast = report(counts)")

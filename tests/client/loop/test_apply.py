@@ -19,6 +19,7 @@ def cluster(request):
         yield found
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("other", [1, "text"])
 def test_each_row_has_its_own_cached_result(cluster, other):
     table = pd.DataFrame({"a": range(ROWS), "b": other})
@@ -129,6 +130,7 @@ def test_a_row_that_pandas_cannot_create_fails_the_loop(cluster, options):
         cluster.options(**options).apply(WithoutRows({"a": range(ROWS)}), len, axis=1)
 
 
+@pytest.mark.weekly
 def test_a_large_loop_leaves_earlier_runs_in_the_history(monkeypatch, tmp_path):
     monkeypatch.setattr(history, "MAX_KEPT_STEPS", 1000)
     monkeypatch.setattr(saving, "_MOST_STEPS", 1000)

@@ -145,6 +145,7 @@ def test_few_items_start_after_one_failure_too_many(cluster, tmp_path):
     assert len(list(tmp_path.iterdir())) < 20
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_an_item_that_holds_the_gil_times_out_alone_and_no_other_runs_twice(tmp_path):
     def work(x, path):

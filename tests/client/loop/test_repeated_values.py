@@ -187,6 +187,7 @@ def test_a_value_that_cannot_be_loaded_ends_the_loop_with_the_reason(processes, 
         list(processes.map(len, pairs([large(), Unloadable()]), chunksize=10))
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("in_processes", [False, True])
 def test_a_stored_run_has_the_value_once_and_its_keys_are_those_of_rows(tmp_path, monkeypatch, in_processes):
     table = large()

@@ -243,6 +243,7 @@ FAILING = {
 }
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, True])
 def test_a_failed_loop_is_freed_without_the_garbage_collector(processes):
     with LocalCluster(1, processes=processes) as cluster, ExitStack() as afterwards:

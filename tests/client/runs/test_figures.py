@@ -103,6 +103,7 @@ def test_a_shown_figure_has_its_place_among_the_printed_lines(cluster, notebook,
     assert capsys.readouterr().out == "before 2\nimage 2\nafter 2\nbefore 1\nimage 1\nafter 1\n"
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize(("count", "messages"), [(MOST_FIGURES, 0), (MOST_FIGURES + 20, 1)])
 def test_only_the_first_figures_are_shown(cluster, notebook, capsys, count, messages):
     items = [1 + position % 7 for position in range(count)]

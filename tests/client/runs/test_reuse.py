@@ -73,6 +73,7 @@ def reused(run):
     return [name for name, step in run.record.steps.items() if step.status == "reused"]
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("transport", ["memory", "ws"])
 def test_outdated_steps_with_the_cache_run_again(notebook, transport):
     with LocalCluster(2, cache=True, transport=transport) as cluster:

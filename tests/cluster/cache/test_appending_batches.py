@@ -72,6 +72,7 @@ def test_only_the_missing_items_run(function):
     assert rows() == [*"01234", *"k" * (function is not plainly)]
 
 
+@pytest.mark.weekly
 def test_items_on_several_processes_continue_too():
     counts = [computed(plainly, count, slots=2, processes=True) for count in (20, 30, 30)]
 

@@ -106,6 +106,7 @@ EDITS = {
 }
 
 
+@pytest.mark.weekly
 def test_a_step_runs_again_after_an_edit_and_is_cached_without_one(cluster, cell, monkeypatch):
     monkeypatch.setenv("MPREG_TEST", "a")
     for name, cells in EDITS.items():

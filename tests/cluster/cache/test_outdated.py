@@ -510,6 +510,7 @@ def test_a_variable_that_cannot_be_compared_is_named(tmp_path):
         analyst.names["connection"].close()
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_results_reasons_and_times_survive_a_restart(tmp_path, processes):
     options = {"processes": processes, "store": tmp_path / "store", "cache": True}

@@ -232,6 +232,7 @@ def test_the_set_up_has_a_bar_in_the_timeline(notebook):
     assert timeline_svg(record).count('stroke-dasharray="none"') == 2
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, pytest.param(True, marks=pytest.mark.slow)])
 def test_a_node_cleans_up_when_it_ends_and_builds_again_after_a_restart(processes, tmp_path):
     with LocalCluster(1, processes=processes) as cluster:

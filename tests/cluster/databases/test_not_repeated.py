@@ -89,6 +89,7 @@ def assert_once(booked, up_to):
     assert len(set(booked)) == len(booked)
 
 
+@pytest.mark.weekly_except("the same over a Unix socket")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_failed_iteration_is_not_repeated_and_a_cached_step_is_marked(notebook, bookings, way):
     notebook.start_nodes()

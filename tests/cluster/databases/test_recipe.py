@@ -69,6 +69,7 @@ def test_a_row_of_an_orm_is_changed_in_the_notebook(notebook, postgres):
     assert postgres.sql("select size from shops order by id") == ["7", "9"]
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("line", ["pd.read_sql('select 1', engine) | retries(1)", "query() | retries(1)"])
 def test_a_step_with_options_that_needs_the_engine_is_shown_a_remedy_that_works(notebook, line):
     notebook.run("def query():\n    return pd.read_sql('select 1', engine)")

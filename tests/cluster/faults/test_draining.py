@@ -42,6 +42,7 @@ def is_draining(cluster, name):
     return all(name in node.router._draining for node in cluster._launcher.nodes_here)
 
 
+@pytest.mark.weekly_except("b-processes")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("name", ["a", "b"])  # On threads, "a" also coordinates the run.
 def test_running_steps_finish_and_waiting_ones_go_elsewhere(way, name, tmp_path):
@@ -144,6 +145,7 @@ def test_steps_that_outlast_the_timeout_are_lost(tmp_path):
         (tmp_path / "open").touch()
 
 
+@pytest.mark.weekly_except("dask")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_run_uses_added_nodes_and_outlives_their_removal(way, tmp_path):
     with launched(1, way, slots=1) as cluster, ThreadPoolExecutor(1) as pool:

@@ -62,6 +62,7 @@ def interrupt_everywhere(work: Callable[[], object]) -> None:
         number += 1
 
 
+@pytest.mark.weekly
 def test_calls_and_open_runs_end_after_an_interrupt():
     with LocalCluster(1) as cluster:
 

@@ -62,6 +62,7 @@ def test_the_output_of_callbacks_of_a_run_is_not_captured(capsys):
     assert capsys.readouterr().out.count("called") == 50
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("transport", ["memory", "ws"])
 @pytest.mark.usefixtures("many_switches")

@@ -44,6 +44,7 @@ def test_each_loop_uses_its_own_number_of_processes_and_the_surplus_ends_when_id
     assert len(set(parallel_map(process_of, range(12)))) == 2
 
 
+@pytest.mark.weekly
 def test_the_size_that_the_user_has_given_stays():
     parallel_map(abs, [1])
     for nodes in (3, 1):

@@ -85,6 +85,7 @@ def test_chunksize_only_sets_the_size_of_batches(cluster, sizes):
     assert max(sizes) == 4
 
 
+@pytest.mark.weekly
 def test_fan_outs_and_bursts_of_futures_form_batches(cluster, sizes):
     cell = """
         xs = numbers(count)
@@ -229,6 +230,7 @@ def crashing(folder, culprits):
     return parse
 
 
+@pytest.mark.weekly
 def test_a_crash_costs_only_the_item_that_was_running(process, tmp_path):
     found = list(process.map(crashing(tmp_path, (150, 151, 260)), range(300), return_exceptions=True))
 

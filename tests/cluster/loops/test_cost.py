@@ -160,6 +160,7 @@ def test_cancelling_a_run_takes_little_memory_for_each_step():
         assert tracemalloc.get_traced_memory()[1] < count * 5000
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "options", [{}, pytest.param({"transport": "ws"}, marks=pytest.mark.weekly)], ids=["memory", "ws"]

@@ -73,6 +73,7 @@ def touch_later(path: Path, i: int) -> None:
     (path / f"ended {i}").touch()
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_order_of_imports_does_not_matter():
     for steps in (

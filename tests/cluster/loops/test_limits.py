@@ -138,6 +138,7 @@ def test_a_step_that_has_timed_out_counts_until_it_ends_and_those_behind_it_show
         assert run.record.steps["second"].waits_for == ""
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("processes", [False, True])
 def test_a_service_refuses_no_call_although_a_node_is_killed(processes):
     with LimitedService(5, 100, work_s=0.02) as service, LocalCluster(3, slots=4, processes=processes) as cluster:

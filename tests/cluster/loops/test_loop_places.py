@@ -167,6 +167,7 @@ def test_the_other_modules_of_a_package_whose_import_runs_a_loop_can_be_used(scr
     assert logged(tmp_path) == ONCE
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("line", ["from table import ROWS", "import table; table.ROWS"])
 def test_a_step_that_imports_such_a_module_is_told_what_to_change(script, tmp_path, line):
     main = f"__import__('table')\ndef step(_):\n    {line}\nmpreg_lab.parallel_map(step, [1])"
@@ -189,6 +190,7 @@ def test_a_loop_in_a_module_that_only_nodes_import_gets_a_warning(script):
     assert "import of 'table'" in ended.stderr
 
 
+@pytest.mark.weekly
 def test_a_job_runs_the_loop_of_its_module_once(script, tmp_path):
     main = "from mpreg_lab.cli import main\nmain('run flow --functions table.py --processes --json'.split())"
 
@@ -239,6 +241,7 @@ if __name__ == "__main__":
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("start", ["pass", "own = mpreg_lab.LocalCluster(1)"], ids=["automatic", "own"])
 def test_a_worker_of_a_pool_has_a_cluster_of_its_own_and_leaves_that_of_its_parent_alone(script, start):
     ended = script(IN_A_WORKER.format(start=start, method="fork" if CAN_FORK else "spawn"))

@@ -100,6 +100,7 @@ def test_n_jobs_goes_on_after_failures_and_retries(cluster):
     assert list(results) == [1 // (item % 50) if item % 50 else None for item in range(200)]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_n_jobs_sizes_the_automatic_cluster():
     program = (

@@ -69,6 +69,7 @@ def test_a_missing_item_of_a_result_is_replaced(cluster):
     assert cluster.run(Workflow(steps))["b"] == 0
 
 
+@pytest.mark.weekly
 def test_rows_of_itertuples_are_cached_on_nodes_that_have_not_imported_pandas():
     import pandas as pd
 

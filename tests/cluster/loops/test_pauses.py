@@ -63,6 +63,7 @@ def test_the_loop_goes_on_when_the_pause_has_ended(cluster, options):
     assert all(step.sent_s >= record.paused_until_s > 0 for step in list(record.steps.values())[1:])
 
 
+@pytest.mark.weekly
 def test_a_node_process_hands_the_rest_of_its_batch_back():
     with LocalCluster(1, processes=True, slots=1) as processes:
         results = processes.options(retries=1).map(refuse_first, range(50), [0.05] * 50, chunksize=50)

@@ -58,6 +58,7 @@ def threads():
         yield cluster
 
 
+@pytest.mark.weekly
 def test_three_nodes_with_several_slots_draw_the_same_numbers_as_one(expected):
     with LocalCluster(3, processes=True, slots=2) as cluster:
         assert mpreg_lab.parallel_map(draw, range(COUNT), seed=42) == expected
@@ -66,6 +67,7 @@ def test_three_nodes_with_several_slots_draw_the_same_numbers_as_one(expected):
         assert len({each[0] for each in [*cluster.map(draw, range(20)), *cluster.map(draw, range(20))]}) == 40
 
 
+@pytest.mark.weekly
 @pytest.mark.dask
 @pytest.mark.slow
 def test_dask_draws_the_same_numbers(expected):
@@ -109,6 +111,7 @@ def test_a_failed_item_is_debugged_with_its_numbers(entrance, monkeypatch):
     assert [error.args for error in errors] == [raised.value.args]
 
 
+@pytest.mark.weekly
 def test_all_entrances_draw_the_same_numbers(expected, threads):
     seeded = threads.options(seed=np.int64(42))
     threads.register(draw)

@@ -81,6 +81,7 @@ def price(catalogue, number):
     return catalogue.prices[number][0]
 
 
+@pytest.mark.weekly
 def test_calls_get_the_items_themselves_from_any_iterable(sharing):
     for function in (mark, mark_async):
         for given, how in ((list, {}), (iter, {}), (lambda each: (x for x in each), {}), (tuple, {"chunksize": 50})):

@@ -142,6 +142,7 @@ def test_the_timeouts_of_steps_and_runs_show_what_a_coroutine_awaits(cluster):
     assert "in fetch" in notes(of_run.value)
 
 
+@pytest.mark.weekly
 def test_an_item_that_holds_the_gil_is_found_with_its_line():
     texts = ["x"] * 500 + ["x" * 50 + "!"]
     with LocalCluster(1, processes=True) as cluster:

@@ -120,6 +120,7 @@ def test_processes_map_one_copy_of_a_shared_argument(processes):
         assert np.sum(value if type(value) is np.ndarray else value["x"]) == COUNT
 
 
+@pytest.mark.weekly
 def test_processes_map_one_copy_of_the_variables_of_functions_and_do_not_see_each_others_changes():
     values = array()
 

@@ -125,6 +125,7 @@ def test_a_change_of_a_mapped_result_is_noticed_and_does_not_reach_its_node(clus
     assert cluster.run(Workflow([Step("mean", "mean", (run.ref("block"),))]))["mean"] == 3
 
 
+@pytest.mark.weekly
 def test_only_kept_results_of_a_node_with_many_move_to_disk_to_be_sent():
     def sent(size_bytes: int) -> np.ndarray:
         runs.append(cluster.run(Workflow([Step("block", "block", (1, size_bytes), node="a")])))
@@ -139,6 +140,7 @@ def test_only_kept_results_of_a_node_with_many_move_to_disk_to_be_sent():
         assert not is_on_disk(cluster.submit(block, 1, 40 * MB).result())
 
 
+@pytest.mark.weekly
 def test_mapped_results_outlive_their_cluster_and_release_their_files():
     gc.collect()
     with launch() as cluster:

@@ -45,6 +45,7 @@ def test_an_idle_node_returns_what_its_calls_have_freed():
         until(lambda: resident_mb(pid) < before_mb + 100)
 
 
+@pytest.mark.weekly
 def test_a_cancellation_does_not_restart_a_node_whose_imports_were_slow(tmp_path, monkeypatch):
     (tmp_path / "slow_to_import.py").write_text(SLOW_MODULE)
     monkeypatch.syspath_prepend(tmp_path)

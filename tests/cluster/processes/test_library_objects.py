@@ -87,6 +87,7 @@ def work_with(names, name, value, body):
     return names[f"use_{variable}"]
 
 
+@pytest.mark.weekly
 def test_a_lost_change_gets_one_warning_with_the_name_of_the_object(changed_by, names):
     found = {name: changed_by(work_with(names, name, *code)) for name, code in CHANGES.items()}
 
@@ -98,6 +99,7 @@ def test_an_object_that_the_function_binds_counts_too(changed_by, names):
     assert changed_by(names["Report"]().note) == ["self.text"]
 
 
+@pytest.mark.weekly
 def test_an_object_that_is_only_used_gets_no_warning(changed_by, names):
     assert [name for name, code in USES.items() if changed_by(work_with(names, name, *code))] == []
 

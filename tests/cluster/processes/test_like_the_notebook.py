@@ -130,6 +130,7 @@ def test_a_note_appears_once_for_all_items(capsys):
     assert capsys.readouterr().out.splitlines() == [note]
 
 
+@pytest.mark.weekly
 def test_a_node_keeps_its_own_variables_from_its_start_on(monkeypatch):
     def seen(cluster):
         look = lambda: (os.environ.get(GPU), sys.flags.optimize)  # noqa: E731

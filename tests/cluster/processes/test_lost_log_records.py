@@ -171,6 +171,7 @@ def test_a_timeout_loses_no_record(cluster, handlers, tmp_path):
     assert handlers.received() == expected("first", "secret", "last")
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_step_that_is_stuck_with_the_gil_loses_no_record(cluster, handlers):
     say = saying()

@@ -440,6 +440,7 @@ def test_a_lost_step_names_its_node_and_a_retry_runs_on_another_one(tmp_path):
             cluster.run(Workflow((Step("s", "suicide", args=(str(ledger),)),)))
 
 
+@pytest.mark.weekly
 def test_a_node_whose_step_crashed_is_started_again_and_other_steps_wait_for_it():
     with LocalCluster({"left": ["a"], "right": []}, processes=True) as cluster:
 
@@ -598,6 +599,7 @@ def test_an_unknown_node_name_is_an_error_that_suggests_the_right_one(cluster, v
 # --- busy and hanging nodes -----------------------------------------------------------------------------------------
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_node_whose_step_holds_the_gil_for_seconds_is_not_lost(cluster):
     @cluster.function
@@ -716,6 +718,7 @@ class TakesLongToLoad:
             compute(1.1)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_node_that_takes_long_to_load_its_functions_interrupts_a_cancelled_step(tmp_path):
     """It is only replaced if this does not end the step."""
@@ -1029,6 +1032,7 @@ def test_a_process_that_is_still_being_prepared_replaces_no_node(tmp_path, monke
         assert launcher.handles["node-1"] is not spare
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("moment", ["stopping", "ended"])
 def test_a_node_that_restarts_after_a_cancelled_step_can_be_killed(moment, tmp_path):
     with LocalCluster(1, processes=True) as cluster:
@@ -1046,6 +1050,7 @@ def test_a_node_that_restarts_after_a_cancelled_step_can_be_killed(moment, tmp_p
         assert cluster.status().state("node-1") is NodeState.DEAD
 
 
+@pytest.mark.weekly
 def test_nodes_that_restart_are_listed(monkeypatch):
     with LocalCluster(2, processes=True) as cluster:
         start, go = cluster._launcher.start, asyncio.Event()
@@ -1083,6 +1088,7 @@ def test_the_restart_of_a_node_after_a_cancelled_step_is_not_shown_as_a_fault(ot
     assert run.faults.empty
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_step_that_took_too_long_is_tried_again_on_the_same_node(cluster, tmp_path):
     ledger = tmp_path / "ledger"
@@ -1207,6 +1213,7 @@ def test_a_process_that_does_not_come_up_gives_the_reason(monkeypatch):
     assert set(threading.enumerate()) <= threads
 
 
+@pytest.mark.weekly_except("SIGKILL-True")
 @pytest.mark.slow
 @pytest.mark.parametrize("busy", [pytest.param(False, marks=pytest.mark.weekly), True])
 @pytest.mark.parametrize("end", ["SIGKILL", "SIGTERM", "exit", "exception"])

@@ -159,6 +159,7 @@ async def test_a_node_that_the_cluster_cannot_reach_does_not_join(monkeypatch):
         assert list(await cluster.nodes_async()) == ["node-1"]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_node_that_holds_its_interpreter_lock_is_not_lost(folder):
     (folder / "busy.py").write_text(

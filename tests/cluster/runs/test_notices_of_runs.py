@@ -106,6 +106,7 @@ def test_a_parsed_workflow_equals_its_pickle(variables):
     assert pickle.loads(pickle.dumps(workflow)) == workflow
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_job_fails_also_with_cached_results(tmp_path):
     (tmp_path / "steps.py").write_text(FUNCTIONS)

@@ -159,6 +159,7 @@ def test_a_run_continues_after_its_program_was_killed(way: str, tmp_path: Path, 
     assert first.samefile(second)  # The result is on the disk once.
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("way", [pytest.param("memory", marks=pytest.mark.weekly), "processes"])
 @pytest.mark.parametrize("run_steps", [run_calls, run_fan_out])

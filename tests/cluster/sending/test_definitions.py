@@ -240,6 +240,7 @@ def test_classes_without_methods_stay_the_same_class_on_nodes(processes: LocalCl
     assert processes.call("check", point(), missing) == (True, True, True)
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("way", ["memory", "processes"])
 def test_functions_of_random_return_other_numbers_on_each_call(way: str):
     notebook = Notebook()
@@ -335,6 +336,7 @@ def test_a_node_that_starts_while_a_function_is_corrected_has_the_new_version(mo
         assert cluster.call("work") == "new"
 
 
+@pytest.mark.weekly
 def test_a_restarted_node_has_the_variables_that_were_sent():
     notebook = Notebook(size=1, settings={"size": 1})
     with LocalCluster(1, processes=True) as cluster:
@@ -584,6 +586,7 @@ def test_edited_modules_can_have_variables_that_cannot_be_sent(module: tuple[Pat
         assert cluster.submit(vars(loaded)["added"]).result() == "the new one"
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("way", ["importlib.reload", "%autoreload"])
 def test_nodes_use_edited_classes_and_modules_that_import_them(
     way: str, tmp_path: Path, module: tuple[Path, ModuleType], monkeypatch: pytest.MonkeyPatch

@@ -425,6 +425,7 @@ def test_a_replaced_value_that_a_node_cannot_load_is_a_warning(cluster, write):
     assert [each.filename for each in caught] == [__file__]
 
 
+@pytest.mark.weekly
 def test_a_restarted_node_has_the_variables_of_modules(write):
     tariff = write()
     tariff.RATE = 7

@@ -121,6 +121,7 @@ def test_only_the_registered_method_and_the_registered_function_of_a_factory_are
         assert places_of(cluster, harmless) == {*NODES}
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_step_on_a_process_is_told_to_submit_the_name_of_a_placed_function():
     def submits(item):

@@ -226,6 +226,7 @@ def grid():
     return np.arange(3_000_000).reshape(-1, 3)
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_large_value_stays_on_its_node(monkeypatch):
     received = []
@@ -273,6 +274,7 @@ def words():
     return [str(number) for number in range(300_000)]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_store_describes_its_arrays_and_unpickles_other_large_values_only_when_they_are_chosen(tmp_path):
     steps = [Step("big", "grid"), Step("many", "words"), Step("both", "count", (Ref("big"), Ref("many")))]

@@ -189,6 +189,7 @@ def test_function_names_are_escaped_in_the_output_of_a_cluster(cluster: LocalClu
     assert_safe(cluster.view()._repr_html_())  # type: ignore[attr-defined]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @each("text", HOSTILE)
 def test_the_messages_to_the_live_view_can_be_encoded(run_of: Callable[[str], Run], text: str):

@@ -2,6 +2,8 @@
 
 from typing import Any
 
+import pytest
+
 from tests.notebook.real_kernel import WAIT_S, real_kernel
 
 SETUP = """
@@ -44,6 +46,7 @@ def test_the_waits_of_a_cell_share_one_line_and_an_error_leads_with_the_own_cell
     assert own == ["  Cell In[4], line 2, in refuse", "    raise KeyError(1)"]
 
 
+@pytest.mark.weekly
 def test_loops_with_other_names_keep_their_counts_up_to_a_number():
     shown: list[dict[str, Any]] = []
     cell = """

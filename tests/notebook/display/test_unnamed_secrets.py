@@ -74,6 +74,7 @@ def exports_of(ran):
     return "\n".join(texts)
 
 
+@pytest.mark.weekly_except("%%mpreg_workflow")
 @pytest.mark.parametrize(
     "magic", ["%%mpreg_workflow", "%%mpreg_workflow --always", "%%mpreg_parallel --graph --always"]
 )

@@ -61,6 +61,7 @@ def test_nodes_make_later_calls(cells, setup, cell, saved):
     assert cells.compare(setup, cell).here >= saved
 
 
+@pytest.mark.weekly
 def test_model_is_fitted_in_place(cells):
     cell = "first.fit(X, y)\nsecond.fit(X, y)\nalias.coef_.round(6).tolist()"
     cells.compare(f"{MODELS}first, second = LinearRegression(), Ridge(); alias = second", cell)

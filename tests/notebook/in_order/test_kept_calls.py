@@ -98,6 +98,7 @@ step = functools.partial(epoch)
 """
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("magic", MAGICS)
 def test_a_second_execution_makes_no_call_wherever_the_calls_stand(kernel, magic):
     for cell in FORMS:

@@ -77,6 +77,7 @@ def test_a_copy_replaces_a_cell_only_if_jupyterlab_has_reported_its_deletion(ker
     run_cell(kernel, "assert user.record.outdated")
 
 
+@pytest.mark.weekly
 def test_without_ids_only_large_runs_of_an_equal_text_leave_the_output_history(kernel):
     run_cell(kernel, "from mpreg_lab import LocalCluster\napart = LocalCluster(1, processes=True)\nnumbers = []")
     try:

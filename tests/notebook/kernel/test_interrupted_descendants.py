@@ -73,6 +73,7 @@ def interrupt_a_cell(editor, folder):
     assert "KeyboardInterrupt" in [message["content"].get("ename") for message in editor.finish(request)]
 
 
+@pytest.mark.weekly
 def test_a_detached_run_its_workers_and_large_results_survive(editor, tmp_path):
     editor.run(f"folder = {str(tmp_path)!r}")
     editor.run("%%mpreg_workflow -o earlier\nlarge = np.ones(3_000_000);")
@@ -123,6 +124,7 @@ def test_an_interrupted_workflow_is_cancelled_and_its_program_ends(editor, tmp_p
     until(lambda: program not in editor.descendants())
 
 
+@pytest.mark.weekly
 @pytest.mark.skipif(sys.platform != "linux", reason="other systems have no template")
 def test_the_template_survives_and_forks_the_nodes(tmp_path):
     with editor_with_kernel() as editor:
@@ -137,6 +139,7 @@ def test_the_template_survives_and_forks_the_nodes(tmp_path):
         assert sum("preload_and_fork" in " ".join(each.cmdline()) for each in editor.descendants()) >= 2
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_local_workers_of_dask_survive(tmp_path):
     with editor_with_kernel() as editor:

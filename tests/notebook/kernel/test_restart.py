@@ -37,6 +37,7 @@ print(begun.wait(30), [thread.name for thread in threading.enumerate() if not th
 WATCHED = "%%mpreg_workflow --detach -c here\\na = hold()".replace("\\n", "\n")
 
 
+@pytest.mark.weekly
 def test_a_restart_waits_for_nothing_and_leaves_nothing(capfd: pytest.CaptureFixture[str]):
     manager = KernelManager(kernel_name="python3", shutdown_wait_time=60)
     manager.start_kernel()

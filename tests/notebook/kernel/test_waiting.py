@@ -480,6 +480,7 @@ def test_a_detached_run_is_there_at_once_and_its_view_continues(notebook: Notebo
     assert notebook.run("print(run.status)") == "Not assigned: a. The run has not finished their lines\ncancelled\n"
 
 
+@pytest.mark.weekly_except("archived nest_asyncio")
 @pytest.mark.parametrize(
     ("odd", "reason"),
     [
@@ -507,6 +508,7 @@ def test_in_an_unknown_kernel_a_cell_blocks_other_messages_and_warns_once(odd: s
         assert notebook.printed(cell) == ""
 
 
+@pytest.mark.weekly
 def test_a_kernel_that_is_shut_down_does_not_wait_for_the_cell():
     with started() as notebook:
         notebook.start("cluster.run(endless)")

@@ -47,6 +47,7 @@ def test_a_wrong_number_is_an_error_and_forgets_nothing(outdated, numbers, cause
     assert outdated.plain("%mpreg graph").endswith("Run in this order: [3], [4], [5]\n")
 
 
+@pytest.mark.weekly
 def test_the_graph_names_the_option_only_if_it_lists_cells_and_deletions_are_not_reported():
     with editor_with_kernel() as editor:
         editor.run(f"%load_ext mpreg_lab\n{SETUP}")

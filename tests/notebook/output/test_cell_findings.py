@@ -90,6 +90,7 @@ UNSEEN = [
 ]
 
 
+@pytest.mark.weekly_except("threads")
 @on_both
 def test_a_line_with_a_lost_change_runs_again_if_something_would_have_seen_it(notebook):
     for text, options in LOST:
@@ -171,6 +172,7 @@ def test_a_cached_step_still_has_its_finding_for_the_line_that_now_misses_its_ch
     assert run(notebook, "again['m']") == 4
 
 
+@pytest.mark.weekly
 @on_both
 def test_a_method_that_changes_a_variable_of_the_notebook_names_that_variable(notebook):
     run(notebook, "from scipy.stats import qmc\nsampler = qmc.Sobol(1, seed=0)")
@@ -252,6 +254,7 @@ def test_axes_stay_with_their_figure(notebook):
         assert run(notebook, "fig is owner(axes)")
 
 
+@pytest.mark.weekly
 @on_both
 def test_assigned_variables_share_objects_as_in_python(notebook):
     for text, test in [

@@ -72,6 +72,7 @@ def test_views_leave_out_the_none_of_a_print(shell, printed):  # noqa: F811
     assert shell.user_ns["run"].shown_results() == {"a": None}
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 @pytest.mark.parametrize("start", ["", "%mpreg start 2 --processes"])
 def test_a_kernel_shows_warnings_between_the_prints_and_open_figures_last(start):

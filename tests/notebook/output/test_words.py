@@ -238,6 +238,7 @@ def test_a_bare_call_changes_its_argument_unless_it_only_looks(notebook, call, c
     assert draft.translation()[1].flow.steps[-1].changed == (["truth"] if changes else [])
 
 
+@pytest.mark.weekly
 def test_a_bare_metric_joins_lines_only_where_a_cache_may_have_them_joined(notebook, monkeypatch):
     notebook.run("from sklearn import metrics, model_selection")
     cell = """table = pd.DataFrame({"size": range(8), "kind": [0, 1] * 4})

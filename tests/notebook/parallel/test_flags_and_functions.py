@@ -118,6 +118,7 @@ def search(**options):
 """
 
 
+@pytest.mark.weekly
 def test_a_flag_without_effect_says_so(notebook):
     for flags, cell, said in (
         ("--cache", "search()", "--cache had no effect on fit()"),

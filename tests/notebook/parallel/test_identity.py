@@ -81,6 +81,7 @@ def test_a_model_among_the_items_gets_what_its_fit_has_put_into_the_slots_of_a_p
 OTHERS = "sum(1 for other in items if other is not item)"
 
 
+@pytest.mark.weekly
 @under_both
 def test_a_function_finds_its_item_among_the_elements_of_a_variable(notebook, magic):
     kinds = ["[0]", "np.zeros(2)", "(n, 0.5)", "f'item {n}'", "n + 0.5", "pd.Series({'a': 1})"]

@@ -1,5 +1,7 @@
 """What the magic says about a loop that is inside a library."""
 
+import pytest
+
 SETUP = """
 from sklearn.linear_model import SGDRegressor
 from sklearn.model_selection import cross_val_score
@@ -8,6 +10,7 @@ np.random.seed(1)
 """
 
 
+@pytest.mark.weekly
 def test_a_fallback_names_the_call_and_not_the_internal_task(notebook):
     seen = notebook.compare(SETUP, "found = cross_val_score(SGDRegressor(tol=None), X, X[:, 0], cv=2)")
 

@@ -74,6 +74,7 @@ FRESH = "yield np.arange(end), test"
 SCORES = "found = cross_val_score(Shifted(), X, y, cv=Splitter())"
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("flags", ["", "--always"])
 def test_each_task_gets_its_split_and_its_data_as_in_python(notebook, flags):
     growing = "rows += [end - 2, end - 1]; yield rows, test"

@@ -224,6 +224,7 @@ def test_a_generator_that_changes_a_variable_only_later_is_an_error(notebook):
     assert (type(seen.error), "'world'" in str(seen.error), notebook.shell.user_ns["out"]) == (RunError, True, [0])
 
 
+@pytest.mark.weekly
 def test_a_model_whose_fit_is_private_is_seen_to_change(notebook):
     setup = "from sklearn.linear_model import Ridge\nmodel = Ridge()\n"
     setup += "def f(i):\n  vars(model).update(_booster=i)\n  return slow(i)"

@@ -134,6 +134,7 @@ def test_the_line_appears_while_the_notebook_runs_the_first_iteration(kernel):
     assert outputs_of(client, "print(mpreg_lab.running_clusters()[-1].runs[-1].frame().node.iloc[0])") == ["notebook\n"]
 
 
+@pytest.mark.weekly
 @pytest.mark.dask
 def test_a_loop_runs_on_dask(kernel):
     _, client = kernel

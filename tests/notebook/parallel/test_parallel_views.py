@@ -48,6 +48,7 @@ def test_each_way_to_keep_a_result_gives_a_column(notebook):
         assert all(columns["Time"]), cell
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_tasks_of_a_search_have_their_parameters_and_scores(notebook):
     notebook.begin("from sklearn import dummy, model_selection\nmodel = dummy.DummyClassifier(strategy='constant')")

@@ -115,6 +115,7 @@ def test_work_that_draws_on_the_open_figure_does_so_in_the_notebook(notebook, li
     assert "figure" in seen.said
 
 
+@pytest.mark.weekly
 def test_a_model_among_the_items_may_be_read_under_another_name(notebook):
     setup = """
         from sklearn.linear_model import Ridge

@@ -19,6 +19,7 @@ CELLS = [
 ]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_saved_graph_and_the_settings_pass_nbval(tmp_path):
     notebook = new_notebook(cells=list(map(new_code_cell, CELLS)))

@@ -294,6 +294,7 @@ def test_a_missing_attribute_fails_at_its_line(notebook):
     assert seen.printed.startswith(plain.printed)
 
 
+@pytest.mark.weekly
 def test_the_translation_makes_calls_in_proportion_to_the_lines_of_a_loop(notebook):
     notebook.begin("def same(x):\n    return x + 1\ndef new(n):\n    return float(len('ab' * n))")
     lines = "\n x{0} = same(x{1})\n y{0} = [new(n)]\n y{0}.append(1)\n out[{0}] = y{0}"

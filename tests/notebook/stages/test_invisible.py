@@ -132,6 +132,7 @@ def test_a_line_that_was_cached_as_one_rest_stays_a_hit(notebook, monkeypatch):
     assert computed(run_cell(notebook, cell, "--cache")) == []
 
 
+@pytest.mark.weekly
 def test_a_rest_that_was_cached_without_excerpts_stays_a_hit(notebook, monkeypatch):
     cell = "out = 0\nfor n in months:\n table = load(n)\n out += table.size"
     notebook.begin(SETUP + FILES)
@@ -251,6 +252,7 @@ def test_the_cell_raises_the_error_at_which_python_stops(notebook, texts, error)
     assert (type(plain.error), repr(seen.error)) == (error, repr(plain.error))
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("for_output_s", [5.0, 1e-6])
 def test_a_mistake_in_the_rest_does_not_wait_for_all_items(notebook, monkeypatch, for_output_s):
     monkeypatch.setattr(cell_stages, "_AFTER_CANCEL_S", for_output_s)

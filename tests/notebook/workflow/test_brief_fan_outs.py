@@ -57,6 +57,7 @@ def said(shell, cell):
     return result, output.stdout + output.stderr
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_the_results_are_those_of_python(shell, log):
     for cell in CELLS:
@@ -81,6 +82,7 @@ def test_the_variables_of_the_function_are_not_read_for_each_item(shell, log):
     assert len(log.read_text().splitlines()) < COUNT
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_late_item_that_changes_something_or_fails_is_noticed(shell, log):
     _, text = said(shell, "out = [spoil_late(data, n) for n in range(N)]")

@@ -34,6 +34,7 @@ def notebook(shell):
     random.seed()
 
 
+@pytest.mark.weekly
 @FLAGS
 def test_the_run_has_the_values_of_python_and_no_warning(notebook, flags):
     cells = {
@@ -196,6 +197,7 @@ def test_a_result_is_written_before_a_later_line_replaces_it(notebook, later):
     define(notebook, "con.close()")
 
 
+@pytest.mark.weekly
 def test_a_function_that_saves_a_figure_has_not_changed_it(notebook, tmp_path):
     define(notebook, "import matplotlib.pyplot as plt\ndef save(figure, path): return figure.savefig(path)")
     define(notebook, "def chart():\n    figure, axes = plt.subplots()\n    plt.close(figure)\n    return figure")

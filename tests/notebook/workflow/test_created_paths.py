@@ -60,6 +60,7 @@ def add_name():
         file.write("3\n")
 
 
+@pytest.mark.weekly
 def test_a_file_that_a_step_reads_if_it_exists_is_an_input_although_the_step_appends_to_a_log(notebook):
     for form, body in READERS.items():
         Path("names.csv").unlink(missing_ok=True)

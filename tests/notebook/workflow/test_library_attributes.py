@@ -123,6 +123,7 @@ def test_a_replacement_with_the_name_of_the_original_is_sent_as_code(notebook, m
     assert found_after(notebook, "calendar.isleap = original", WORKFLOW) == [True, False]
 
 
+@pytest.mark.weekly
 def test_a_script_needs_no_notebook(tmp_path):
     script = """
         import string
@@ -376,6 +377,7 @@ def test_a_value_that_cannot_be_loaded_is_named_if_a_module_of_the_user_imports_
     assert "tabnanny.verbose (ValueError" in seen.said
 
 
+@pytest.mark.weekly
 @pytest.mark.dask
 def test_dask_gets_a_value_from_the_module_that_imports_its_library(notebook, monkeypatch):
     pytest.importorskip("distributed")
@@ -444,6 +446,7 @@ def test_a_step_that_needs_another_value_than_a_running_one_says_so(notebook):
     assert "ftplib.FTP.port" in notebook.run(cell).said
 
 
+@pytest.mark.weekly
 @pytest.mark.dask
 def test_dask_gets_a_value_only_when_work_uses_its_library(notebook):
     pytest.importorskip("distributed")

@@ -111,6 +111,7 @@ def test_a_line_that_overtakes_an_unlisted_writer_is_doubted(notebook):
         assert repr(file) in doubted(notebook, f"n = behind('b', 1)\n{lines}"), lines
 
 
+@pytest.mark.weekly
 @on_both
 def test_items_that_share_the_file_of_an_unlisted_writer_are_doubted(notebook):
     for loop in (STAGES, FAN_OUT):
@@ -126,6 +127,7 @@ def test_a_stage_that_overtakes_the_writer_of_its_own_item_is_doubted(notebook):
     assert not doubted(notebook, loop.replace("size(f'{n}.nc')", "size(f'{n}.nc') + a"))
 
 
+@pytest.mark.weekly
 @on_both
 def test_items_with_their_own_files_stay_parallel_and_silent(notebook):
     for loop, step in ((STAGES, "each found[2]"), (FAN_OUT, "out[2]")):

@@ -615,6 +615,7 @@ def test_the_run_has_what_the_lines_below_the_steps_change_in_place(notebook, fl
     assert run(notebook, "run['scores'], run['rows'], scores") == ({"a": 9, "b": 0}, [1, 2], {"a": 9, "b": 0})
 
 
+@pytest.mark.weekly
 def test_ids_dates_and_draws_above_a_write_are_new_with_the_cache(notebook):
     notebook.run_cell(SALES, store_history=True).raise_error()
     made = [

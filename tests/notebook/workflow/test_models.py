@@ -131,6 +131,7 @@ def test_a_model_is_not_read_or_rebuilt_for_each_item(notebook: Notebook, cell: 
     assert max(notebook.count("rebuilt").values(), default=0) < ITEMS / 2
 
 
+@pytest.mark.weekly_except("threads-learn")
 @pytest.mark.parametrize("method", ["learn", "grow"])
 def test_an_item_that_changes_its_model_is_refused_and_leaves_the_next_a_new_copy(notebook, method, monkeypatch):
     cell = f"found = [call(model, {method!r}, number) @ 'here' for number in range(14)]"
@@ -158,6 +159,7 @@ def test_a_late_change_of_a_variable_gets_its_warning(notebook: Notebook):
     assert "has changed 'model'" in said
 
 
+@pytest.mark.weekly_except("with_argument(model, 1)-processes")
 @only_processes
 @pytest.mark.parametrize("call", ["model.apply(1)", "with_global(1)", "with_argument(model, 1)"])
 def test_an_unchanged_model_is_not_sent_again_and_a_changed_one_is(notebook: Notebook, call: str, monkeypatch):

@@ -29,6 +29,7 @@ def notebook(shell):
     shell.reset(new_session=False)
 
 
+@pytest.mark.weekly
 def test_drawing_through_a_container_of_axes_changes_their_figure(notebook):
     for axes, cell in [
         ("fig.subplots(1, 2)", "for each in axes.flat:\n    each.set_title('a')"),

@@ -50,6 +50,7 @@ PASSES = {
 }
 
 
+@pytest.mark.weekly
 def test_each_version_is_read_once_and_the_notebook_loads_the_last_one_once(shell, tmp_path):
     log = tmp_path / "passes"
     run(shell, f"%mpreg start 1 --processes\nLOG = {str(log)!r}\n{NOTEBOOK}")
@@ -135,6 +136,7 @@ def count(data, number):
 """
 
 
+@pytest.mark.weekly
 def test_steps_on_its_node_can_use_a_table_whose_cells_cannot_be_unpickled(shell):
     run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}{WRAPPERS}")
 
@@ -161,6 +163,7 @@ def odd_one(data, describe):
 """
 
 
+@pytest.mark.weekly
 def test_one_cell_that_a_pickle_would_not_restore_keeps_its_table_an_object(shell):
     run(shell, f"%mpreg start 1 --processes\n{NOTEBOOK}{UNLOADABLE}")
     cell = "data = with_one(make)\nfound = odd_one(data, is_right)\nsize = len(data)"

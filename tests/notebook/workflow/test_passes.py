@@ -49,6 +49,7 @@ PASSES = [
 ]
 
 
+@pytest.mark.weekly
 @pytest.mark.slow
 def test_a_list_of_objects_is_read_and_rebuilt_only_a_few_times(shell, tmp_path):
     log = tmp_path / "passes"

@@ -130,6 +130,7 @@ def as_workflow(notebook, cell, flags=""):
     return run(notebook, f"%%mpreg_workflow --assign {flags}", cell)
 
 
+@pytest.mark.weekly
 def test_each_form_of_a_workflow_runs_on_the_node_with_the_resource(notebook):
     found = {name: as_workflow(notebook, cell) for name, cell in WORKFLOWS.items()}
 

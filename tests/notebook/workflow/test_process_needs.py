@@ -70,6 +70,7 @@ def test_work_that_depends_on_its_process_has_the_result_of_plain_python(noteboo
         assert found == notebook.ev(f"[{name}(n) for n in range(3)]"), name
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("magic", MAGICS[:2])
 def test_harmless_uses_run_on_nodes(notebook, magic):
     names = ["in_sorted", "summed", "divisors", "guarded", "own_connection", *["mixed"] * (magic == STEPS)]

@@ -86,6 +86,7 @@ def notebook(_no_limits):
     InteractiveShell.clear_instance()
 
 
+@pytest.mark.weekly
 def test_a_lone_step_has_all_processors_and_the_next_steps_have_their_own_shares(notebook):
     text = f"first = threads()\nmany = [threads(first) for _ in range({2 * ALL})]\nfound = first, many, threads(many)"
 
@@ -113,6 +114,7 @@ def test_the_items_of_a_loop_divide_the_processors(notebook, monkeypatch, cell):
         assert notebook(cell) == [share] * items
 
 
+@pytest.mark.weekly
 def test_a_job_gives_a_step_all_processors_beside_a_brief_line(tmp_path):
     (tmp_path / "steps.py").write_text("import os\ndef limit(*_): return int(os.environ['OPENBLAS_NUM_THREADS'])")
     (tmp_path / "job.mpreg").write_text("a = limit()\nprint(a)\nb = limit(a)\nprint('limit', b)")
@@ -228,6 +230,7 @@ def test_the_lines_that_a_worker_of_joblib_writes_at_once_are_shown(notebook):
     assert notebook.printed.startswith("a\nb\na\nb\n")
 
 
+@pytest.mark.weekly
 def test_the_workers_of_joblib_follow_the_folder_and_the_modules_of_the_notebook(notebook, tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
     (tmp_path / "worker_rates.py").write_text("def rate(): return 1")
@@ -341,6 +344,7 @@ def stay_in_workers(folder):
     joblib.Parallel(-1)(joblib.delayed(stay)(np.ones(500_000)) for _ in range(2))
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("end", ["cancel", "crash", pytest.param("timeout", marks=pytest.mark.weekly)])
 def test_the_workers_of_joblib_end_with_their_step(tmp_path, end):
     with LocalCluster(1, processes=True) as cluster:
@@ -379,6 +383,7 @@ def pools(_):
     return {pool["user_api"]: pool["num_threads"] for pool in threadpoolctl.threadpool_info()}
 
 
+@pytest.mark.weekly
 def test_each_slot_of_a_node_has_its_own_share_again_and_a_variable_of_the_node_wins():
     env = {"node-1": {"OPENBLAS_NUM_THREADS": 1}}
     with LocalCluster(1, processes=True, slots=2 * ALL, env=env) as cluster:

@@ -274,6 +274,7 @@ def test_a_loop_on_threads_keeps_the_order_of_the_sets_that_it_returns(notebook)
     assert said(notebook, "%%mpreg_parallel --always --threads\nfound = [of_global(n) for n in range(4)]") == []
 
 
+@pytest.mark.weekly
 @pytest.mark.parametrize("size", [1000, 1001])
 @pytest.mark.parametrize(
     "cell",

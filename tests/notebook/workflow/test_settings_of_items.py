@@ -3,6 +3,7 @@
 import decimal
 
 import numpy as np
+import pytest
 import sklearn
 
 from tests.notebook.magics.test_magics import run
@@ -30,6 +31,7 @@ CHANGES = {
 }
 
 
+@pytest.mark.weekly
 @on_processes
 def test_a_change_in_the_middle_of_a_batch_lets_the_notebook_run_the_line(notebook):
     run(notebook, "rows = [np.array([n]) for n in range(300)]")

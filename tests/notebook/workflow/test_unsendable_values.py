@@ -77,6 +77,7 @@ def notebook(shell, tmp_path, monkeypatch):
     random.seed()
 
 
+@pytest.mark.weekly
 def test_the_lines_that_use_the_value_give_the_results_and_prints_of_python(notebook):
     found, expected = {}, {}
     for flags in FLAGS:
