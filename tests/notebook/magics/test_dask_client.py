@@ -1,17 +1,20 @@
 """The user's own client of Dask: `-c client`, its collections in steps, and addresses that are not its scheduler."""
 
 import threading
+from functools import partialmethod
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import dask
 import distributed
 import pytest
+from tornado.tcpserver import TCPServer
 
 from mpreg_lab import DaskCluster, running_clusters
 from mpreg_lab.errors import ConnectError
 from tests.cluster.dask_clusters import dask_cluster
 from tests.notebook.magics.test_connect import Cells, cells  # noqa: F401
 from tests.notebook.magics.test_magics import shell  # noqa: F401
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.dask,
@@ -129,11 +132,17 @@ def test_reads_inside_a_call_are_steps_if_the_workers_have_our_files(cells: Cell
         assert (cells.names["out"], len(cells.names["run"].record.steps)) == (0, 3), cell
 
 
-def test_a_scheduler_can_listen_on_a_websocket(cells: Cells):  # noqa: F811
+def test_a_scheduler_can_listen_on_a_websocket(cells: Cells, monkeypatch):  # noqa: F811
+    # With this protocol, Dask ignores the host and listens on all interfaces.
+    monkeypatch.setattr(TCPServer, "listen", partialmethod(TCPServer.listen, address="127.0.0.1"))
     with dask_cluster(1, protocol="ws://") as workers:
         cells(f"%mpreg connect {workers.scheduler_address}")
         assert cells("cluster.submit(abs, -2).result()") == 2
         cells("%mpreg stop")
+        assert workers.scheduler_address.startswith("ws://127.0.0.1:")
+        # Dask raises TypeError if a websocket closes within a message, such as the one that a worker has left.
+        workers.scale(0)
+        until(lambda: not workers.scheduler_info["workers"])
 
 
 def test_the_address_of_a_worker_leads_to_its_scheduler():
