@@ -144,7 +144,7 @@ def test_nothing_is_written_for_those_who_do_not_ask_for_the_cache_or_refuse_a_s
     assert not list(Path(os.environ["MPREG_CACHE_HOME"]).iterdir())
 
 
-@pytest.mark.weekly_except("dask")
+@pytest.mark.weekly_except("automatic")
 @pytest.mark.parametrize(
     "start",
     ["", "from mpreg_lab import DaskCluster\ndask = DaskCluster(1, processes=False)"],

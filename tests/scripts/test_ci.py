@@ -185,6 +185,13 @@ def test_a_run_goes_on_after_a_failed_part_and_fails_at_the_end(failing, parts, 
     assert re.findall(r"(\w+)  FAILED", done.stdout) == parts
 
 
+def test_the_models_fail_if_their_libraries_cannot_be_installed(tmp_path):
+    done = run_ci(tmp_path, "torch==", "models")
+
+    assert done.returncode == 1
+    assert re.findall(r"(\w+)  FAILED", done.stdout) == ["models"]
+
+
 def test_the_end_of_the_log_repeats_what_has_failed(tmp_path):
     done = run_ci(tmp_path, "tests.gate")
 

@@ -201,7 +201,7 @@ with launched(store="store") as cluster, contextlib.redirect_stdout(io.StringIO(
 """
 
 
-@pytest.mark.weekly_except("1.5.0")
+@pytest.mark.weekly_except("fa53dd61", "2.0.0")
 @pytest.mark.parametrize("release", ["1.0.0", "1.1.0", "1.2.0", "1.3.0", "1.4.0", "1.5.0", "fa53dd61", "2.0.0"])
 def test_stored_log_records_are_neither_shown_nor_logged_again(release, tmp_path):
     results, printed, shown, logged = continued(f"{release}-logs", tmp_path, LOG_AGAIN)

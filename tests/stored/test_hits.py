@@ -38,9 +38,8 @@ def test_the_cached_results_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_work.py", release, way, tmp_path, doubtful=doubtful)
 
 
-@pytest.mark.weekly_except("1.5.0-processes")
 @pytest.mark.parametrize("way", WAYS)
-@pytest.mark.parametrize("release", ["ef127d35", "e904599d", *SINCE_1_1])
+@pytest.mark.parametrize("release", mostly_weekly(["ef127d35", "e904599d", *SINCE_1_1]))
 def test_cached_results_are_hits_whether_credentials_have_counted_or_not(release, way, tmp_path):
     assert_hits("cached_credentials.py", release, way, tmp_path)
 
@@ -51,7 +50,6 @@ def test_the_cached_iterations_of_a_release_are_hits(release, way, tmp_path):
     assert_hits("cached_iterations.py", release, way, tmp_path)
 
 
-@pytest.mark.weekly_except("1be54e67-processes")
 @pytest.mark.parametrize("way", WAYS)
 @pytest.mark.parametrize("release", ["1be54e67", *mostly_weekly(["ef127d35", "1.0.0", *SINCE_1_1])])
 def test_cached_iterations_are_hits_with_methods_functions_and_several_loops(release, way, tmp_path):
@@ -68,8 +66,7 @@ def test_cached_iterations_are_hits_after_assignments_to_libraries(release, tmp_
     assert_hits("cached_assignments.py", release, "processes", tmp_path)
 
 
-@pytest.mark.weekly_except("1.5.0")
-@pytest.mark.parametrize("release", ["1.0.0", *SINCE_1_1])
+@pytest.mark.parametrize("release", mostly_weekly(["1.0.0", *SINCE_1_1]))
 def test_cached_cells_that_have_logged_are_hits_and_do_not_log_again(release, tmp_path):
     assert_hits("cached_logs.py", release, "processes", tmp_path)
 

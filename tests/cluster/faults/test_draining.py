@@ -145,7 +145,7 @@ def test_steps_that_outlast_the_timeout_are_lost(tmp_path):
         (tmp_path / "open").touch()
 
 
-@pytest.mark.weekly_except("dask")
+@pytest.mark.weekly_except("processes")
 @pytest.mark.parametrize("way", WAYS)
 def test_a_run_uses_added_nodes_and_outlives_their_removal(way, tmp_path):
     with launched(1, way, slots=1) as cluster, ThreadPoolExecutor(1) as pool:

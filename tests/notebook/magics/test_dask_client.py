@@ -140,7 +140,7 @@ def test_a_scheduler_can_listen_on_a_websocket(cells: Cells, monkeypatch):  # no
         assert cells("cluster.submit(abs, -2).result()") == 2
         cells("%mpreg stop")
         assert workers.scheduler_address.startswith("ws://127.0.0.1:")
-        # Dask raises TypeError if a websocket closes within a message, such as the one that a worker has left.
+        # Dask raises TypeError if a websocket closes within a message. So let the removal of the worker arrive first.
         workers.scale(0)
         until(lambda: not workers.scheduler_info["workers"])
 

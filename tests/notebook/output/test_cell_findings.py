@@ -90,7 +90,7 @@ UNSEEN = [
 ]
 
 
-@pytest.mark.weekly_except("threads")
+@pytest.mark.weekly_except("processes")
 @on_both
 def test_a_line_with_a_lost_change_runs_again_if_something_would_have_seen_it(notebook):
     for text, options in LOST:

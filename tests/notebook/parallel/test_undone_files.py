@@ -57,7 +57,7 @@ def convert(name):
 """
 
 
-@pytest.mark.weekly_except("--threads")
+@pytest.mark.weekly_except("")
 @pytest.mark.parametrize("flags", ["", "--threads", "--independent"])
 def test_a_failure_leaves_the_files_of_later_iterations_as_they_were(notebook, flags):
     for way, write in WRITES.items():

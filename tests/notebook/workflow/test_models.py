@@ -131,7 +131,7 @@ def test_a_model_is_not_read_or_rebuilt_for_each_item(notebook: Notebook, cell: 
     assert max(notebook.count("rebuilt").values(), default=0) < ITEMS / 2
 
 
-@pytest.mark.weekly_except("threads-learn")
+@pytest.mark.weekly_except("processes-learn")
 @pytest.mark.parametrize("method", ["learn", "grow"])
 def test_an_item_that_changes_its_model_is_refused_and_leaves_the_next_a_new_copy(notebook, method, monkeypatch):
     cell = f"found = [call(model, {method!r}, number) @ 'here' for number in range(14)]"
